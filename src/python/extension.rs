@@ -38,7 +38,7 @@ pub mod _core {
     #[pymodule_export]
     use crate::bridge::process::kernel_file::read_kernel_file;
     #[pymodule_export]
-    use crate::bridge::process::owner::notice_fork;
+    use crate::bridge::process::owner::{inherited_files, leak, notice_fork};
     #[pymodule_export]
     use crate::bridge::process::sigterm::{defer_sigterm, end_by_sigterm, is_sigterm_deferred};
     #[pymodule_export]

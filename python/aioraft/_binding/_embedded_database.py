@@ -149,6 +149,10 @@ class EmbeddedDatabase(Protocol):
         This also raises if the write has not run.
         """
 
+    def abandon(self) -> None:
+        """In a forked child: refuse all later use of the connections, which belong to the parent. Close nothing."""
+        ...
+
     def size_bytes(self) -> int:
         """Return the size of the database."""
         ...

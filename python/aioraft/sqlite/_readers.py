@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import gc
 import pathlib
 import sqlite3
 import threading
@@ -214,6 +215,9 @@ class Readers:
                 self._idle.pop().force_close()
         if reader is not None and reader.is_confined:
             reader.force_close()
+        # Another thread's reader is part of a reference cycle. While it exists, no forked child can run the node.
+        if self._thread_readers:
+            gc.collect()
 
 
 class PinnedRead:

@@ -122,6 +122,10 @@ class Store:
         with self._writer_lock:
             self._opened.close()
 
+    def abandon(self) -> None:
+        """In a forked child: make `db` raise. A connection has no locks here, so it could read inconsistent data."""
+        self.readers.why_unavailable = "a forked child cannot use its parent's database: read it with query()"
+
     def _create_or_check(self) -> None:
         """Run `schema[1]` in a new database, and check the stored SQL. Raises `ConfigError` or `UnusedDatabase`."""
         if not self._writer.internal_cursor.execute(

@@ -46,7 +46,7 @@ from ._async_proxy import AsyncAccessProxy
 from ._background_start import explain_first_timeout, start_soon
 from ._handlers import run_loop
 from ._process import process_state
-from ._servers import before_unsafe_fork, close_with_server, in_each_worker, is_master
+from ._servers import before_each_worker, before_unsafe_fork, close_with_server, in_each_worker, is_master
 from ._sigterm import close_at_sigterm
 from ._transaction import Transaction, transact
 from ._wrapping import (
@@ -517,7 +517,6 @@ class Worker(Client):
         """See `Node.from_env`."""
         declaration = _workers.Declaration(objects, state_machine, defaults)
         blueprint = declaration.blueprint
-        start = weakref.WeakMethod(self._start_unused)
         declaration.has_own_loop = True
         has_peers = declaration.environment().has_peers
 
@@ -536,19 +535,18 @@ class Worker(Client):
         else:
             per_process = PerProcess(make, connects=True)
         super(Client, self).__init__(per_process)
+        # A program may keep only an object or a connection of this worker, and these refer to `per_process`.
+        start = weakref.WeakMethod(per_process.connect)
         close_with_server()
         if is_master():
             declaration.master_pid = os.getpid()
             in_each_worker(begin_worker)
+            before_each_worker(functools.partial(_prepare_fork, weakref.ref(per_process)))
             self._per_process.runner().thread.on_start = lambda: before_unsafe_fork(self._per_process.disconnect)
         elif declaration.environment().is_listed_as_initial_member:  # the other initial members need it in any case
             start_soon(start)
         elif has_peers:
             start_soon(start, declaration.environment().data_dir)
-
-    def _start_unused(self) -> None:
-        runner = self._per_process.runner()
-        runner.thread.call(runner._open)
 
     members = non_blocking(_workers.Worker.members)
     snapshot = blocking(_workers.Worker.snapshot)
@@ -589,6 +587,16 @@ class Worker(Client):
         """Return the groups of this kind: see `aioraft.Worker.groups`, and `Node.groups` for `make`."""
         factory = without_blocking(make)
         return self._part(ClientGroups[Any], lambda worker: worker.groups(kind, factory, replicas=replicas))
+
+
+def _prepare_fork(reference: weakref.ref[PerProcess]) -> None:
+    """In a master: have its `Worker`, if that is still in use, close a node whose database a child would inherit."""
+    if (per_process := reference()) is None:
+        return
+    runner = per_process.runner()
+    if (supervisor := cast(_workers.Worker, runner.service)._supervisor) is not None:
+        with contextlib.suppress(NodeClosedError):
+            runner.thread.call(supervisor.prepare_fork)
 
 
 class _ReplicaCalls(Calls[R]):

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
+from .._binding._cluster._state_machine_folder import is_any_folder_open
 from .._binding._errors import ConfigError
 from .._binding._runtime._os_abstraction import close_inherited_files, runtime
 from .._core import notice_fork
@@ -75,6 +76,18 @@ def _close_at_exit() -> None:
     halt_if_terminated()
 
 
+def _close_after_children() -> None:
+    """Call `_close_at_exit`, but not while children of multiprocessing need a node that they cannot take over.
+
+    multiprocessing joins its children in an `atexit` handler too, and the order of imports decides which runs first.
+    """
+    try:
+        if is_any_folder_open() and (util := sys.modules.get("multiprocessing.util")) is not None:
+            util._exit_function()
+    finally:
+        _close_at_exit()
+
+
 def halt_if_terminated() -> None:
     """Stop the main thread, as a signal handler would. It would take the closing for a failure, or for a normal end."""
     if process_state().is_terminated and threading.current_thread() is threading.main_thread():
@@ -108,7 +121,7 @@ def _join_threads_and_close() -> None:
 
 if sys.platform != "win32":
     os.register_at_fork(after_in_child=_reset_after_fork)
-atexit.register(_close_at_exit)
+atexit.register(_close_after_children)
 
 
 class KeyedCache(Generic[T]):

@@ -1,7 +1,8 @@
 """What `aioraft.sync` must know of servers: WSGI has no events for the start and the end of an application.
 
 A node promises to hand over when its process ends, without any configuration of the server. Where a server has no hook,
-that leaves no plainer way than the profiler in `before_unsafe_fork` and the replaced function in `close_with_server`.
+that leaves no plainer way than the profiler in `before_unsafe_fork`, and the replaced functions in
+`before_each_worker` and `close_with_server`.
 """
 
 from __future__ import annotations
@@ -46,6 +47,25 @@ def in_each_worker(function: Callable[[], None]) -> None:
             _add_uwsgi_hook("post_fork_hook", function)
     elif sys.platform != "win32":
         os.register_at_fork(after_in_child=lambda: function() if os.getppid() == master else None)
+
+
+def before_each_worker(function: Callable[[], None]) -> None:
+    """In gunicorn's master: call `function` before each fork of a worker, but before no other fork.
+
+    The hook `pre_fork` belongs to the user's configuration. A hook of `os.register_at_fork` could not wait for a node
+    to close, because the hooks of other libraries may hold locks by then.
+    """
+    arbiter: Any = getattr(sys.modules.get("gunicorn.arbiter"), "Arbiter", None)
+    if not hasattr(arbiter, "spawn_worker"):
+        return
+    spawn_worker = arbiter.spawn_worker
+
+    @functools.wraps(spawn_worker)
+    def prepare_and_spawn(*args: Any, **kwargs: Any) -> Any:
+        function()
+        return spawn_worker(*args, **kwargs)
+
+    arbiter.spawn_worker = prepare_and_spawn
 
 
 def before_unsafe_fork(function: Callable[[], None]) -> None:

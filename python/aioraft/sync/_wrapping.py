@@ -193,6 +193,11 @@ class PerProcess:
     def runner(self) -> Runner:
         return self._runners.of_process(self._make)
 
+    def connect(self) -> None:
+        """Connect the client without making a call."""
+        runner = self.runner()
+        runner.thread.call(runner._open)
+
     def disconnect(self) -> None:
         """Close the client and end its thread. The next call makes another one."""
         self.runner().thread.close()

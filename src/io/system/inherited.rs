@@ -21,25 +21,29 @@ const MARKER_TIMEOUT: Duration = Duration::from_secs(1_634_299_762);
 /// The directory that lists the descriptors of this process.
 const DESCRIPTORS_DIR: &str = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
 
+/// A descriptor, with the device and the inode of its file.
+pub type OpenFile = (RawFd, (u64, u64));
+
 /// Marks a socket, so that forked children close it. The socket must be non-blocking.
 pub(crate) fn mark(socket: &impl AsFd) {
     // If this fails, the socket still works.
     let _ = SockRef::from(socket).set_write_timeout(Some(MARKER_TIMEOUT));
 }
 
-/// Called in a forked child: closes all marked sockets, and `files`.
+/// Called in a forked child: closes all marked sockets, and `files`. Returns the regular files that stay open.
 ///
-/// Their descriptors then refer to `/dev/null`. So the objects in the child's memory that own a descriptor can close it
-/// later, without closing another file that has reused the number.
+/// The closed descriptors then refer to `/dev/null`. So the objects in the child's memory that own a descriptor can
+/// close it later, without closing another file that has reused the number.
 ///
 /// # Errors
 /// The system does not list the descriptors, or has no `/dev/null`: then nothing is closed. Or a descriptor cannot be
 /// replaced: then the remaining ones stay open.
-pub fn release_files(files: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
+pub fn release_files(files: impl IntoIterator<Item = PathBuf>) -> io::Result<Vec<OpenFile>> {
     let dev_null = File::options().read(true).write(true).open("/dev/null")?;
     let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
     let files = files.into_iter().filter_map(|path| fs::metadata(path).ok().map(id)).collect::<BTreeSet<_>>();
     let numbers = fs::read_dir(DESCRIPTORS_DIR)?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let mut kept = Vec::new();
     for number in numbers.collect::<Vec<RawFd>>() {
         // SAFETY: the descriptor was just listed as open, and a forked child has no other thread that could close it.
         // The one exception is the descriptor that `read_dir` used. It is closed by now, so the calls below fail on it.
@@ -48,13 +52,16 @@ pub fn release_files(files: impl IntoIterator<Item = PathBuf>) -> io::Result<()>
         let is_marked = SockRef::from(&descriptor).write_timeout().is_ok_and(|timeout| timeout == Some(MARKER_TIMEOUT));
         // SAFETY: as above. `file` is never dropped, so the descriptor stays open.
         let file = ManuallyDrop::new(unsafe { File::from_raw_fd(number) });
-        if is_marked || file.metadata().is_ok_and(|metadata| files.contains(&id(metadata))) {
+        let regular_file = file.metadata().ok().filter(fs::Metadata::is_file).map(id);
+        if is_marked || regular_file.is_some_and(|file| files.contains(&file)) {
             // SAFETY: as above.
             let mut descriptor = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(number) });
             rustix::io::dup2(&dev_null, &mut descriptor)?;
+        } else if let Some(file) = regular_file {
+            kept.push((number, file));
         }
     }
-    Ok(())
+    Ok(kept)
 }
 
 /// The files that a node has open in its data directory.

@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inherited_files", "inspect", "is_sigterm_deferred", "leak", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -1417,6 +1417,12 @@ def import_errors() -> None:
     leave the child unable to raise it.
     """
 
+def inherited_files() -> list[tuple[int, tuple[int, int]]]:
+    """
+    Return the descriptor, device and inode of each regular file that this process has inherited through a fork. It may
+    have closed some since. Private.
+    """
+
 def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str, Any]:
     """
     Return what a data directory contains, under the keys of `aioraft._cli._disk._data_dir.Report`. Private: use `aioraft
@@ -1430,6 +1436,11 @@ def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str
 def is_sigterm_deferred() -> bool:
     """
     Whether `defer_sigterm` is in force in this process. Private.
+    """
+
+def leak(object: Any) -> None:
+    """
+    Keep an object, and all that it refers to, from being freed, even when the interpreter ends. Private.
     """
 
 def lease_check_interval(ttl: SupportsFloat | SupportsIndex) -> float:

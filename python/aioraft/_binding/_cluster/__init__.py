@@ -19,6 +19,7 @@
 | `_missing_state_machine_check` | refuses to start a node that lacks its directory's state machine |
 | `_replaced_database_check` | refuses to start another state machine on the log of a `Database` |
 | `_state_machine_folder` | creates and locks the folder for a state machine's database |
+| `_inherited_databases` | finds SQLite files that a forked child must not open again |
 | `_voter_policy` | checks `voters=` and related settings, and hands a closing node's votes over |
 | `_removed_node_archive` | moves a removed node's files away, so that it can rejoin |
 | `_failure_log` | logs a repeated failure of a worker's node only once |

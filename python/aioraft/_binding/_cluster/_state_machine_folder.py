@@ -7,14 +7,17 @@ import logging
 import os
 import pathlib
 import shutil
+import sys
 import tempfile
 import weakref
 from typing import Any, Final
 
+from ..._core import leak
 from .._errors import ConfigError, FatalError, RaftError, exception_for_log
 from .._runtime import runtime
-from .._state_machine import StateMachine
+from .._state_machine import StateMachine, has_database
 from .._system import files
+from ._inherited_databases import INHERITED_DATABASE, has_inherited_database
 
 FOLDER_NAME: Final = "state-machine"
 
@@ -26,6 +29,11 @@ _LOCK_RETRY_S: Final = 0.05
 """The time between attempts. A node that stops by itself notifies its callers a moment before it unlocks the folder."""
 
 _log: Final = logging.getLogger("aioraft.node")
+
+_folders: Final[weakref.WeakSet[StateFolder]] = weakref.WeakSet()
+"""The folders that this process has opened."""
+_abandoned_databases: Final[set[pathlib.Path]] = set()
+"""The folders whose `EmbeddedDatabase` was open at a fork. These are known even if no descriptors could be listed."""
 
 
 class StateFolder:
@@ -54,14 +62,46 @@ class StateFolder:
         finally:
             self.release()
 
+    def abandon(self) -> None:
+        """In a forked child: leave the folder to the parent. Nothing closes its files here, even at exit (rule D10)."""
+        self.is_open = False
+        leak(self)
+        if has_database(self.machine):
+            _abandoned_databases.add(self.path.resolve())
+            self.machine._aioraft_database().abandon()
+
+
+def is_any_folder_open() -> bool:
+    """Return whether a state machine of this process has its folder open."""
+    return any(folder.is_open for folder in _folders)
+
+
+def is_folder_inherited(data_dir: str) -> bool:
+    """Return whether this process must not open the folder in `data_dir`, because of a fork (rule D10)."""
+    path = pathlib.Path(data_dir, FOLDER_NAME)
+    return has_inherited_database(path) or any(path.resolve() == other for other in _abandoned_databases)
+
+
+def _abandon_folders() -> None:
+    """In a forked child: abandon all open folders."""
+    for folder in list(_folders):
+        if folder.is_open:
+            folder.abandon()
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_abandon_folders)
+
 
 async def open_state_folder(machine: StateMachine[Any], data_dir: str | None) -> StateFolder:
     """Create and lock the folder in `data_dir`, or a temporary one for None, and pass it to `machine.open_folder`.
 
-    Raises `ConfigError` if the folder is in use or cannot be made, and `FatalError` if `open_folder` raises.
+    Raises `ConfigError` if the folder is in use, inherited or cannot be made, and `FatalError` if `open_folder` raises.
     """
     if data_dir is None:
         return open_temporary_folder(machine)
+    if is_folder_inherited(data_dir):
+        raise ConfigError(f"data_dir = {data_dir!r}: {INHERITED_DATABASE}")
     path = pathlib.Path(data_dir, FOLDER_NAME)
     lock = await _create_and_lock(data_dir, path)
     return _open(machine, path, weakref.finalize(machine, runtime.close_file, lock))
@@ -88,6 +128,7 @@ def _open(machine: StateMachine[Any], path: pathlib.Path, release: weakref.final
         if isinstance(error, RaftError) or not isinstance(error, Exception):
             raise
         raise FatalError(f"open_folder raised {exception_for_log(error)} for {path}: see the cause") from error
+    _folders.add(folder)
     return folder
 
 

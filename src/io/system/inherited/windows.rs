@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use windows_sys::Win32::Foundation::{SetHandleInformation, HANDLE, HANDLE_FLAG_INHERIT};
 
+/// A descriptor, with the device and the inode of its file.
+pub type OpenFile = (i32, (u64, u64));
+
 /// Keeps children from inheriting a socket. They could inherit one that was made as a duplicate.
 pub(crate) fn mark(socket: &impl AsRawSocket) {
     // SAFETY: the socket is open as long as it is borrowed. If this fails, it still works.
@@ -13,8 +16,8 @@ pub(crate) fn mark(socket: &impl AsRawSocket) {
 }
 
 /// A child has nothing to close.
-pub fn release_files(_: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
-    Ok(())
+pub fn release_files(_: impl IntoIterator<Item = PathBuf>) -> io::Result<Vec<OpenFile>> {
+    Ok(Vec::new())
 }
 
 /// The files in a data directory that a child inherits: none.

@@ -37,6 +37,9 @@ thread_local! {
 /// can take it.
 static DATA_DIRS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
+/// The regular files that stayed open when this process was forked. It is locked like [`DATA_DIRS`].
+static INHERITED_FILES: Mutex<Vec<inherited::OpenFile>> = Mutex::new(Vec::new());
+
 /// Makes children that are forked later close the files that a node has open in this directory.
 pub fn close_in_children(data_dir: &Path) {
     if let Ok(path) = std::path::absolute(data_dir) {
@@ -53,6 +56,20 @@ pub fn notice_fork(_py: Python<'_>) {
     }
 }
 
+/// Return the descriptor, device and inode of each regular file that this process has inherited through a fork. It may
+/// have closed some since. Private.
+#[pyfunction]
+pub fn inherited_files(py: Python<'_>) -> Vec<inherited::OpenFile> {
+    notice_fork(py);
+    INHERITED_FILES.lock().clone()
+}
+
+/// Keep an object, and all that it refers to, from being freed, even when the interpreter ends. Private.
+#[pyfunction]
+pub fn leak(object: Py<PyAny>) {
+    std::mem::forget(object);
+}
+
 /// Marks the child as another process ([`Owner::check`]), and closes the files that it has inherited from the parent's
 /// nodes. The caller must hold the GIL.
 fn after_fork() {
@@ -62,7 +79,7 @@ fn after_fork() {
     crate::exit::reset_after_fork();
     let files = DATA_DIRS.lock().iter().flat_map(|dir| inherited::files_in(dir)).collect::<Vec<_>>();
     // If the system gives no list of descriptors, they stay open until the child ends.
-    let _ = inherited::release_files(files);
+    *INHERITED_FILES.lock() = inherited::release_files(files).unwrap_or_default();
 }
 
 /// Registers [`after_fork`] as a fork handler.

@@ -1,7 +1,7 @@
-"""Decides whether a process without the directory's state machine may run the node (rule D7).
+"""Decides whether a process may run its machine's node.
 
-Such a node could not apply the state machine's commands. A process that must not run the node stays a client, and logs
-that it is waiting for another one.
+Without the directory's state machine, it could not apply the commands (rule D7). With a database that it has inherited
+through a fork, it would lose rows (rule D10). Such a process stays a client, and logs that it waits for another one.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from typing import Final
 
 from ..._replica._machine_record import MANUAL_PAGE, MachineRecord
 from ..._session._session import Session
+from .._inherited_databases import INHERITED_DATABASE
+from .._state_machine_folder import is_folder_inherited
 from ._host_selection import WorkerProfile
 
 _POLL_S: Final = 1.0
@@ -38,7 +40,7 @@ class Eligibility(enum.Enum):
 def eligibility_of(own: WorkerProfile, others: Iterable[WorkerProfile], data_dir: str) -> Eligibility:
     """Return whether the worker `own` may run the node, given the directory's `MachineRecord` and the other workers."""
     if own.has_machine:
-        return Eligibility.HOST
+        return Eligibility.CLIENT_ONLY if is_folder_inherited(data_dir) else Eligibility.HOST
     try:
         record = MachineRecord.read(data_dir)
     except OSError:  # no file descriptor is free, so the node could not start here anyway
@@ -64,9 +66,11 @@ def record_machine(data_dir: str, record: MachineRecord) -> None:
 class WaitForHost:
     """Reports why a worker that may not run the node waits while none serves it. Create it in the session's loop."""
 
-    def __init__(self, session: Session, data_dir: str, *, is_server: bool) -> None:
+    def __init__(self, session: Session, data_dir: str, own: WorkerProfile) -> None:
         self._session = session
-        self._is_server = is_server
+        self._is_inherited = own.has_machine and is_folder_inherited(data_dir)
+        # Without its parent, the machine's member stays down, although this process was meant to keep it running.
+        self._needs_local_host = own.serves or self._is_inherited
         self._data_dir = data_dir
         self._loop = asyncio.get_running_loop()
         self._loop.call_later(_POLL_S, self._poll, 0)
@@ -79,6 +83,8 @@ class WaitForHost:
 
     @property
     def _message(self) -> str:
+        if self._is_inherited:
+            return f"no process runs the node in {self._data_dir}, and {INHERITED_DATABASE}"
         return (
             f"this process waits for another one to run the node in {self._data_dir}, because it lacks that node's "
             f"state machine: start the service, or pass its state_machine= to from_env ({MANUAL_PAGE})"
@@ -92,7 +98,8 @@ class WaitForHost:
         """
         if not self._session.is_open:
             return
-        is_waiting = self.reason is not None or (self._is_server and not self._session.started_driver().has_local_host)
+        lacks_local_host = self._needs_local_host and not self._session.started_driver().has_local_host
+        is_waiting = self.reason is not None or lacks_local_host
         if is_waiting and polls_waited % _POLLS_PER_WARNING == 0:
             _log.warning("%s", self._message)
         self._loop.call_later(_POLL_S, self._poll, polls_waited + 1 if is_waiting else 0)

@@ -60,8 +60,8 @@ class HostedNode:
         self._lifetime = lifetime
         self._is_on_own_thread = is_on_own_thread
         self._published: EndpointFile | None = None
-        self._must_move: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done once the build has application code, so the node must move from its thread to the application's loop."""
+        self._successor: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        """Done once the node must move. Its result says where to, for the log."""
         self.node = build.make(settings)
         self._forwarded_calls = ForwardedCalls(self.node, self._publish)
         self._admission = AdmissionRecord(settings)
@@ -108,8 +108,13 @@ class HostedNode:
             code=self._build.offer_kinds(self.node._groups, is_on_own_thread=self._is_on_own_thread)
             | self._host_lock.profile.code
         )
-        if self._is_on_own_thread and self._build.runs_own_code and not self._must_move.done():
-            self._must_move.set_result(None)
+        if self._is_on_own_thread and self._build.runs_own_code:
+            self.hand_over("its application's event loop")
+
+    def hand_over(self, successor: str) -> None:
+        """Make `run` close the node and return, without ending the node's membership."""
+        if not self._successor.done():
+            self._successor.set_result(successor)
 
     async def run(self, on_start: Callable[[], None], on_poll: Callable[[], None]) -> None:
         """Run the node until it must move to another worker or event loop, then close it. Raises the node's errors.
@@ -118,14 +123,15 @@ class HostedNode:
         """
         running = start_task(self._run_node(on_start))
         try:
-            ends = [running, self._must_move]
+            ends: list[asyncio.Future[Any]] = [running, self._successor]
             while True:
                 done, _ = await asyncio.wait(ends, timeout=_POLL_S, return_when=asyncio.FIRST_COMPLETED)
                 if running in done:
                     break
-                if self._must_move.done() or self._host_lock.is_asked_for():
-                    successor = "its application's event loop" if self._must_move.done() else "another worker"
-                    _log.info("process %d is handing the node over to %s", runtime.pid(), successor)
+                if self._host_lock.is_asked_for():
+                    self.hand_over("another worker")
+                if self._successor.done():
+                    _log.info("process %d is handing the node over to %s", runtime.pid(), self._successor.result())
                     self.intent.leaves = False  # the member stays
                     return
                 self.offer_kinds()

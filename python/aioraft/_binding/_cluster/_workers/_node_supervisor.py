@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import pathlib
 import weakref
 from typing import Any, Final
 
@@ -25,14 +26,16 @@ from ..._session._session import Session
 from ..._shortages import mentions_shortage
 from ..._system.server_detection import SOCKET_SCANS_S, listener_of
 from .._failure_log import log_stops_once
+from .._inherited_databases import INHERITED_DATABASE, has_open_database
 from .._node import Node
 from .._public_errors import public_text
+from .._state_machine_folder import FOLDER_NAME, is_folder_inherited
 from .._voter_policy import MembershipIntent
 from ._data_directory import is_log_locked, prepare_directory
 from ._declared_state import Build
 from ._host_eligibility import Eligibility, WaitForHost, eligibility_of, record_machine
 from ._host_exit_wakeup import TakeoverSignal
-from ._host_lock import HostLock
+from ._host_lock import HostLock, live_worker_names
 from ._host_selection import MACHINE_KEY, WorkerProfile, select_hosts
 from ._hosting import HostedNode
 from ._persisted_drain_state import SharedLifetime
@@ -87,10 +90,16 @@ class NodeSupervisor:
         self._settings = settings
         self._has_peers = environment.has_peers
         data_dir = settings["data_dir"]
-        pid = runtime.pid()
-        parents = runtime.parents()
+        is_inherited = MACHINE_KEY in build.code and is_folder_inherited(data_dir)
+        if is_inherited and not live_worker_names(data_dir):
+            raise ConfigError(f"no other process uses {data_dir}, and {INHERITED_DATABASE}")
         profile = WorkerProfile(
-            pid=pid, parents=parents, loaded_at=build.loaded_at, code=build.code, serves=self._is_server()
+            pid=runtime.pid(),
+            parents=runtime.parents(),
+            loaded_at=build.loaded_at,
+            code=build.code,
+            serves=self._is_server(),
+            has_failed=is_inherited,  # so that its parent never leaves the node to it
         )
         try:
             prepare_directory(data_dir, environment)
@@ -115,11 +124,13 @@ class NodeSupervisor:
         self._is_settled = False
         """Whether `Worker.start` has stopped waiting for this supervisor, or is about to: see `settled`."""
         self._is_client_only = False
-        """Whether this process has found that it must never run the node, because it lacks the state machine."""
+        """Whether this process has found that it must never run the node: see `eligibility_of`."""
+        self._has_resigned = False
+        """Whether this master process has left the node to the workers that it forks."""
         self._must_serve = False
         """Whether only a server may run the node, because the directory may belong to a state machine."""
         self._wait_for_host: WaitForHost | None = None
-        """Set once this process has left the node to another one, because it lacks the state machine."""
+        """Set once this process has left the node to another one, because it may not run it."""
         self._backoff_s = 0.0
         """For how long after a failure this worker leaves the node to the others."""
         self._socket_scans_at: list[float] = []
@@ -167,6 +178,22 @@ class NodeSupervisor:
         """Wait while a node runs here that has yet to get this kind of groups, and so would refuse to create one."""
         while (hosting := self._hosting) is not None and kind not in hosting.node._groups.kinds:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S / 10)
+
+    async def prepare_fork(self) -> None:
+        """In a master: close the node if the next worker would inherit its database, and could then never run it.
+
+        The session stays open, so this process keeps its locks.
+        """
+        folder = pathlib.Path(self._settings["data_dir"], FOLDER_NAME)
+        hosting = self._hosting
+        if hosting is None or not has_open_database(folder):
+            return
+        self._has_resigned = True
+        hosting.hand_over("the workers that it forks")
+        while self._hosting is hosting:  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S / 10)
+        # If the application has a connection of its own, only this process can run the node.
+        self._has_resigned = not has_open_database(folder)
 
     async def aclose(self) -> None:
         """Close the node if it runs here, so that another process takes over."""
@@ -300,11 +327,11 @@ class NodeSupervisor:
                     return False
                 # A last resort, such as a possible rollback without the state machine, counts as failed. So it is never
                 # selected, and takes the lock only if that stays vacant.
-                may_host = self._host_lock.profile.serves or not self._must_serve
+                may_host = (self._host_lock.profile.serves or not self._must_serve) and not self._has_resigned
                 is_last_resort = eligibility is Eligibility.LAST_RESORT
                 self._host_lock.publish(has_failed=has_failed or is_last_resort or not may_host)
                 own = self._host_lock.profile
-                if self._is_master and any(own.pid in other.parents for other in others):
+                if self._is_master and any(own.pid in other.parents and not other.has_failed for other in others):
                     return False  # it forks again and again, which a process with a node should not
                 selected = select_hosts([own, *others])
                 is_overdue = now >= taken_at + _VACANT_S and (not has_failed or now >= self._failed_at + _RETRY_MAX_S)
@@ -336,9 +363,7 @@ class NodeSupervisor:
     def _report_wait_for_host(self) -> None:
         """Begin to log why this worker waits, whenever no node serves it. Call this on the application's event loop."""
         if self._wait_for_host is None:
-            self._wait_for_host = WaitForHost(
-                self._session, self._settings["data_dir"], is_server=self._host_lock.profile.serves
-            )
+            self._wait_for_host = WaitForHost(self._session, self._settings["data_dir"], self._host_lock.profile)
 
     def _give_way_to_machine(self, hosting: HostedNode) -> None:
         """Let a worker with the state machine take the node, if this one lacks it and another member has it.
