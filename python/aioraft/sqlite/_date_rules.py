@@ -12,10 +12,9 @@ from where it is called. So the text of the schema is checked, by two rules:
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from typing import Final
 
-from ._sql_tokenizer import TOKEN, FunctionCall, function_calls, tokens_of, unquoted
+from ._sql_tokenizer import FunctionCall, closing_parentheses, function_calls, tokens_of, unquoted
 
 DATE_FUNCTIONS: Final = {
     "date": (0,),
@@ -38,11 +37,14 @@ def _functions_with_time_value_at(position: int) -> str:
 
 
 _READS_CLOCK: Final = re.compile(
-    rf"\b({_functions_with_time_value_at(0)}) \( (\)|'(now|subsec\w*)')"
-    rf"|\b({_functions_with_time_value_at(1)}) \( ('[^']*' \)|\S+ , 'now')",
+    rf"\b(?=(?P<call>({_functions_with_time_value_at(0)}) \( (\)|'(now|subsec\w*)')"
+    rf"|({_functions_with_time_value_at(1)}) \( ('[^']*' \)|\S+ , 'now')))",
     re.IGNORECASE,
 )
-"""Matches a call in normalized SQL whose time value is 'now', or is omitted, which means the same."""
+"""Matches before a call in normalized SQL whose time value is 'now', or is omitted, which means the same. The lookahead
+lets `finditer` find a call that overlaps another."""
+
+_GENERATED_COLUMN: Final = re.compile(r" AS \(")
 
 
 def is_recomputed_date(call: FunctionCall) -> bool:
@@ -64,18 +66,31 @@ def recomputes_now(statement: str) -> bool:
     This searches the text instead of using `function_calls`, which would change the outcomes of entries. For example,
     the search misses a quoted name, as in `"date"('now')`, and it finds a call inside a string.
     """
-    return any(map(_READS_CLOCK.search, _recomputed_parts(statement)))
-
-
-def _recomputed_parts(statement: str) -> Iterator[str]:
-    """Yield the whole of a normalized CREATE INDEX, or the expression of each generated column."""
     if statement.startswith(("CREATE INDEX ", "CREATE UNIQUE INDEX ")):
-        yield statement
-    elif statement.startswith(("CREATE TABLE ", "ALTER TABLE ")):
-        for generated in re.finditer(r" AS \(", statement):
-            depth = 1
-            for token in TOKEN.finditer(statement, generated.end()):
-                depth += (token[0] == "(") - (token[0] == ")")
-                if depth == 0:
-                    yield statement[generated.end() : token.start()]
-                    break
+        return _READS_CLOCK.search(statement) is not None
+    if statement.startswith(("CREATE TABLE ", "ALTER TABLE ")):
+        return _generated_column_reads_clock(statement)
+    return False
+
+
+def _generated_column_reads_clock(statement: str) -> bool:
+    """Whether a call that reads the clock lies between any `AS (` and its closing parenthesis.
+
+    These expressions can be nested, so reading each of them separately would take quadratic time.
+    """
+    starts = [generated.end() for generated in _GENERATED_COLUMN.finditer(statement)]
+    if not starts:
+        return False
+    calls = list(_READS_CLOCK.finditer(statement, starts[0]))
+    if not calls:
+        return False
+    closing = closing_parentheses(statement)
+    # This is the lowest offset at which a call ends that begins at `start` or later.
+    first_call_end = len(statement)
+    for start in reversed(starts):
+        while calls and calls[-1].start() >= start:
+            first_call_end = min(first_call_end, calls.pop().end("call"))
+        end = closing[start]
+        if end is not None and first_call_end <= end:
+            return True
+    return False

@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from ._sql_tokenizer import TOKEN
+from ._sql_tokenizer import scan
 
 _QUOTES: Final = "'\"`["
 
@@ -36,9 +36,9 @@ def _fragments(sql: str) -> Iterator[re.Match[str]]:
     Outside quotes, whatever Unicode counts as a space is dropped. So is a byte order mark, unless it follows a letter,
     a digit, `_` or `$`.
     """
-    for token in TOKEN.finditer(sql):
+    for token in scan(sql):
         text = token[1]
-        # `TOKEN` leaves its first group empty for a comment.
+        # `scan` leaves the first group empty for a comment.
         if text is None:
             continue
         if text in "(),;" or (text.isascii() and text.isidentifier()):  # most tokens, which need no second search

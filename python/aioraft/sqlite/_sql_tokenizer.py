@@ -2,7 +2,7 @@
 
 SQLite's authorizer does not report everything that a statement does, so several rules have to read its text. All of
 them use this tokenizer. It accepts any text. Its results decide the outcomes of entries and the stored digests, so they
-must be the same in every release.
+must be the same in every release. It runs on the event loop, so it must take linear time, even for malformed text.
 
 A *token* is spelled as in the SQL. A *word* is a token in upper case.
 """
@@ -14,15 +14,32 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-TOKEN: Final = re.compile(
-    r"""
-    --[^\n]* | /\*.*?(?:\*/|\Z) | \ufeff
-    | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^\]]*\] | [:@\#]?[\w$\x80-\U0010ffff]+ | \S )
-    """,
-    re.VERBOSE | re.DOTALL | re.ASCII,
-)
-"""Group 1 is a string, a name, a named placeholder, or one other character. It is None for a comment, and for a byte
-order mark between tokens. As in SQLite, a name may contain any non-ASCII character, even a space."""
+
+def _token_pattern(bracketed_name: str) -> re.Pattern[str]:
+    """Group 1 is a string, a name, a named placeholder, or one other character.
+
+    It is None for a comment, and for a byte order mark between tokens. As in SQLite, a name may contain any non-ASCII
+    character, even a space.
+    """
+    return re.compile(
+        rf"""
+        --[^\n]* | /\*.*?(?:\*/|\Z) | \ufeff
+        | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | {bracketed_name} | [:@\#]?[\w$\x80-\U0010ffff]+ | \S )
+        """,
+        re.VERBOSE | re.DOTALL | re.ASCII,
+    )
+
+
+# An unclosed `[` is a token of one character, but it takes a search to the end of the text to find that out. That
+# search must not be repeated for each further `[`. So `_TOKEN` matches all of the remaining text, which has no `]`, and
+# `_TOKEN_WITHOUT_BRACKETS` splits that. Quotes need no such care: only the last of each kind can be unclosed.
+_TOKEN: Final = _token_pattern(r"\[[^\]]*\]?")
+_TOKEN_WITHOUT_BRACKETS: Final = _token_pattern(r"\[")
+
+_UNFINISHED_TRIGGER: Final = "CREATE TRIGGER;"
+"""Leaves `sqlite3.complete_statement` in the same state as any trigger does, up to a semicolon in its body."""
+
+_OPENING_BY_CLOSING: Final = {"'": "'", '"': '"', "`": "`", "]": "[", "\n": "--"}
 
 _BEFORE_TABLE_NAME: Final = frozenset({"TABLE", "EXISTS", "INTO", "ON", "REFERENCES", "."})
 
@@ -36,24 +53,108 @@ class FunctionCall(NamedTuple):
     """Whether it is part of an index or a generated column, which SQLite computes again for a stored row."""
 
 
+def scan(sql: str) -> Iterator[re.Match[str]]:
+    """Yield the match of each token and each comment. Group 1 is the token, and None for a comment."""
+    if "[" in sql and sql.rfind("[") > sql.rfind("]"):
+        return _scan_with_unclosed_brackets(sql)
+    return _TOKEN.finditer(sql)
+
+
+def _scan_with_unclosed_brackets(sql: str) -> Iterator[re.Match[str]]:
+    for token in _TOKEN.finditer(sql):
+        if _is_unclosed_bracket(token[0]):
+            yield from _TOKEN_WITHOUT_BRACKETS.finditer(sql, token.start())
+        else:
+            yield token
+
+
+def next_token(sql: str, offset: int) -> re.Match[str] | None:
+    """Return the first token or comment from `offset` on, as `scan` does.
+
+    For an unclosed `[` this reads all of the remaining text, so a loop must end there.
+    """
+    token = _TOKEN.search(sql, offset)
+    if token is not None and _is_unclosed_bracket(token[0]):
+        return _TOKEN_WITHOUT_BRACKETS.match(sql, token.start())
+    return token
+
+
 def tokens_of(sql: str) -> list[str]:
     """Return the tokens, without comments."""
-    return list(filter(None, TOKEN.findall(sql)))
+    tokens: list[str] = list(filter(None, _TOKEN.findall(sql)))
+    if "[" in sql and tokens and _is_unclosed_bracket(tokens[-1]):
+        tokens += filter(None, _TOKEN_WITHOUT_BRACKETS.findall(tokens.pop()))
+    return tokens
+
+
+def _is_unclosed_bracket(matched: str) -> bool:
+    """Whether a match of `_TOKEN` is no token, but the rest of the text from an unclosed `[` on."""
+    return matched[0] == "[" and matched[-1] != "]"
 
 
 def has_sql(text: str) -> bool:
     """Whether the text has anything but comments and semicolons."""
-    return any(token[1] not in (None, ";") for token in TOKEN.finditer(text))
+    return any(token[1] not in (None, ";") for token in _TOKEN.finditer(text))
 
 
 def split_script(script: str) -> Iterator[str]:
-    """Yield each statement, and then the remaining text. A semicolon in the body of a trigger does not end it."""
+    """Yield each statement, and then the remaining text. A semicolon in the body of a trigger does not end it.
+
+    Raises ValueError if a null character or a lone surrogate precedes a semicolon.
+    """
     begin = 0
-    for token in TOKEN.finditer(script):
-        if token[0] == ";" and sqlite3.complete_statement(script[begin : token.end()].replace("\ufeff", " ")):
-            yield script[begin : token.end()]
-            begin = token.end()
+    checked_end = 0
+    has_unclosed_quote = False
+    for token in scan(script):
+        if token[0] != ";":
+            continue
+        # SQLite gets only the text since the last semicolon, so that it does not read a long trigger again and again.
+        part = script[checked_end : token.end()]
+        if checked_end > begin:
+            part = _UNFINISHED_TRIGGER + part
+        checked_end = token.end()
+        try:
+            is_complete = _is_complete(part)
+        except UnicodeEncodeError:
+            # This error can be an entry's outcome. Its message must count the position from the statement's start.
+            is_complete = _is_complete(script[begin:checked_end])
+        if is_complete and not has_unclosed_quote:
+            yield script[begin:checked_end]
+            begin = checked_end
+        elif not _is_complete(part + "END;"):
+            # For SQLite, all later semicolons are inside that string or name.
+            has_unclosed_quote = True
     yield script[begin:]
+
+
+def _is_complete(sql: str) -> bool:
+    return sqlite3.complete_statement(sql.replace("\ufeff", " "))
+
+
+def closing_parentheses(sql: str) -> list[int | None]:
+    """For each offset, return that of the first unmatched `)` among the tokens of `sql[offset:]`; None without one.
+
+    An offset may be inside a string, from where the same text splits into other tokens. So one pass from the start
+    cannot find all results. This works backwards, and derives each result from later ones.
+    """
+    closing: list[int | None] = [None] * (len(sql) + 1)
+    # Where a comment or a quoted token would end if it began at the current offset, by its opening characters.
+    ends = {"--": len(sql), "/*": len(sql)}
+    for offset in reversed(range(len(sql))):
+        char = sql[offset]
+        if char == ")":
+            closing[offset] = offset
+        elif char == "(":
+            partner = closing[offset + 1]
+            closing[offset] = None if partner is None else closing[partner + 1]
+        else:
+            opening = sql[offset : offset + 2] if char in "-/" else char
+            closing[offset] = closing[ends.get(opening, offset + 1)]
+        if char in _OPENING_BY_CLOSING:
+            ends[_OPENING_BY_CLOSING[char]] = offset + 1
+        if sql.startswith("*/", offset + 1):  # not at `offset`, because `/*/` is not a whole comment
+            ends["/*"] = offset + 3
+    return closing
 
 
 def function_calls(names: Sequence[str], words: Sequence[str]) -> Iterator[FunctionCall]:

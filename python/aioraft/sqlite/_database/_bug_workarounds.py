@@ -42,9 +42,12 @@ def with_safe_snippets(sql: str, tokens: Sequence[re.Match[str]], words: Sequenc
     for start, end in _nullable_markers(words):
         insertions.append((tokens[start].start(), _MARKER_PREFIX))
         insertions.append((tokens[end].start(), _MARKER_SUFFIXES[words[end]]))
-    for offset, text in sorted(insertions, reverse=True):
-        sql = sql[:offset] + text + sql[offset:]
-    return sql
+    parts: list[str] = []
+    copied_end = 0
+    for offset, text in sorted(insertions):
+        parts += (sql[copied_end:offset], text)
+        copied_end = offset
+    return "".join(parts) + sql[copied_end:]
 
 
 def original_column_name(name: str) -> str:
@@ -56,43 +59,44 @@ def original_column_name(name: str) -> str:
 
 def _nullable_markers(words: Sequence[str]) -> Iterator[tuple[int, int]]:
     """Yield the token range of each marker in a call of `snippet()`, unless it is a literal string or number."""
-    for position in range(1, len(words) - 1):
-        if words[position + 1] != "(" or unquoted(words[position]) != "snippet":
+    for delimiters in _argument_lists(words):
+        position = delimiters[0] - 1
+        if position < 1 or unquoted(words[position]) != "snippet":
             continue
         # A table or a common table expression may have this name too.
         if not _BEFORE_EXPRESSION.fullmatch(words[position - 1]):
             continue
-        arguments = _arguments(words, position + 2)
-        if not arguments:
-            continue
-        _, closing = arguments[-1]
+        closing = delimiters[-1]
         if _AFTER_CTE_COLUMNS.match(" ".join(words[closing + 1 : closing + 5])):
             continue
-        for start, end in arguments[1:4]:
+        for comma, end in itertools.pairwise(delimiters[1:5]):
+            start = comma + 1
             is_literal = end == start + 1 and words[start][0] in "'0123456789"
             if start < end and not is_literal:
                 yield start, end
 
 
-def _arguments(words: Sequence[str], start: int) -> list[tuple[int, int]]:
-    """Return the token range of each argument, or none if the call is malformed."""
-    ranges: list[tuple[int, int]] = []
-    depth = 0
-    for position in range(start, len(words)):
-        word = words[position]
+def _argument_lists(words: Sequence[str]) -> Iterator[list[int]]:
+    """For each pair of parentheses, yield its positions, with those of its own commas between them.
+
+    A list with an ORDER BY is left out, because that would be a malformed call. One pass serves all calls, however
+    deeply they are nested.
+    """
+    open_lists: list[list[int]] = []
+    ordered: set[int] = set()
+    for position, word in enumerate(words):
         if word == "(":
-            depth += 1
-        elif depth > 0:
-            if word == ")":
-                depth -= 1
+            open_lists.append([position])
+        elif not open_lists:
+            continue
         elif word == ",":
-            ranges.append((start, position))
-            start = position + 1
-        elif word == ")":
-            return [*ranges, (start, position)]
+            open_lists[-1].append(position)
         elif word == "ORDER":
-            break
-    return []
+            ordered.add(open_lists[-1][0])
+        elif word == ")":
+            delimiters = open_lists.pop()
+            if delimiters[0] not in ordered:
+                yield [*delimiters, position]
 
 
 def with_safe_tokenizer(sql: str, tokens: Sequence[re.Match[str]], words: Sequence[str]) -> str:

@@ -207,9 +207,13 @@ class Writes:
     def _check(self, statement: Analysis) -> None:
         """Raise `sqlite3.NotSupportedError` for an unsupported kind of statement, or a change to a shadow table."""
         statement.require_write()
-        for name in statement.written_tables:
+        suspects = [name for name in statement.written_tables if name.endswith(SHADOW_SUFFIXES)]
+        if not suspects:
+            return
+        internal = shadow_tables(self._writer.cursor())
+        for name in suspects:
             # A node caches parts of such a table until it restarts, so later outcomes would differ.
-            if name.endswith(SHADOW_SUFFIXES) and name in shadow_tables(self._writer.cursor()):
+            if name in internal:
                 raise sqlite3.NotSupportedError(f"{name} is internal to a virtual table: change that table instead")
 
     def _alter(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:

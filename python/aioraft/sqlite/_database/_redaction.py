@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from .._sql_tokenizer import TOKEN
+from .._sql_tokenizer import next_token
 
 SHOWN_CHARS_MAX: Final = 500
 
@@ -22,7 +22,7 @@ _OPERATORS: Final = frozenset("(),;.+-*/%<>=!&|~")
 _QUOTES: Final = ("'", '"')
 
 _COMPOUND_VALUE: Final = re.compile(r"\.?\d(?:[eE][+-]\d|[\w.])*|\?\d*|[xX]'\w*'(?!')")
-"""The values that `TOKEN` splits: a number such as 1.e-5, a numbered placeholder, and a blob."""
+"""The values that the tokenizer splits: a number such as 1.e-5, a numbered placeholder, and a blob."""
 
 
 def redact(sql: str) -> str:
@@ -36,7 +36,7 @@ def redact(sql: str) -> str:
     previous = ""
     previous_end = 0
     position = 0
-    while (match := TOKEN.search(text, position)) is not None:
+    while (match := next_token(text, position)) is not None:
         position = match.end()
         token = match[1]
         if token is None:  # a comment
@@ -83,7 +83,7 @@ def _replacement(token: str, previous: str, next_char: str) -> str | None:
             return None
         return _HIDDEN
     if token.startswith((":", "@", "$")):
-        # SQLite reads $name(') as one placeholder, unlike `TOKEN`. In PostgreSQL, $tag$ begins a string.
+        # SQLite reads $name(') as one placeholder, unlike our tokenizer. In PostgreSQL, $tag$ begins a string.
         if next_char == "(" or "$" in token[1:]:
             return None
         return _HIDDEN

@@ -18,7 +18,7 @@ import msgspec
 
 from .._connections import DESCRIBING_PRAGMAS
 from .._sql_normalization import parse_pragma
-from .._sql_tokenizer import TOKEN, has_sql, split_script, tokens_of, unquoted
+from .._sql_tokenizer import has_sql, scan, split_script, tokens_of, unquoted
 from .._transactions import Isolation
 from .._virtual_tables import SHADOW_SUFFIXES
 from ._bug_workarounds import with_safe_snippets, with_safe_tokenizer
@@ -160,7 +160,7 @@ def _executed_sql(sql: str, verb: str, words: list[str]) -> str:
         rewrite = with_safe_snippets
     else:
         return sql
-    tokens = [token for token in TOKEN.finditer(sql) if token[1]]
+    tokens = [token for token in scan(sql) if token[1]]
     return rewrite(sql, tokens, words)
 
 

@@ -30,7 +30,7 @@ from ._file_names import (
 )
 from ._plan import Defect
 
-_IGNORED_UNDO_SCRIPT: Final = re.compile(r"(?i:.*\.(down|rollback|undo))|U\d[\d._]*__.*")
+_IGNORED_UNDO_SCRIPT: Final = re.compile(r"(?i:.*\.(down|rollback|undo))|U(?=\d[\d._]*__).*")
 """The undo scripts that are skipped. Do not extend this: after a downgrade, release 0.4.0 would run the additional
 files."""
 
@@ -104,7 +104,8 @@ def decode_script(data: bytes) -> str:
     first_line, _, _ = text.partition("\n")
     if "\r" not in first_line:
         return text
-    return re.sub("\r+\n|\r", "\n", text)
+    # The lookbehind keeps a long run of CRs from being searched for its LF once for each of them.
+    return re.sub("(?<!\r)\r+\n|\r", "\n", text)
 
 
 # The two layouts

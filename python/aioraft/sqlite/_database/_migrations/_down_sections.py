@@ -6,18 +6,19 @@ section is its *marker*.
 
 from __future__ import annotations
 
+import functools
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from ...._binding._errors import ConfigError
-from ..._sql_tokenizer import TOKEN, has_sql
+from ..._sql_tokenizer import scan
 from ._plan import Defect
-from ._undo_detection import removes_data, undoes
+from ._undo_detection import DividedScript
 
 _DIRECTIVE: Final = re.compile(
     r"--+[ \t]*(migrate:|\+goose |\+migrate )(?P<direction>up|down)\b(\s+(\w+:\w+|notransaction))*\W*(?P<prose>.*)",
-    re.IGNORECASE,
+    re.IGNORECASE | re.DOTALL,
 )
 """The markers of dbmate, goose and sql-migrate. Release 0.4.0 rejects a script with such a down marker, so cutting it
 there changes no recorded digest."""
@@ -35,7 +36,7 @@ _HEADING: Final = re.compile(
 _UNDO_WORD: Final = re.compile(r"\b(down|downgrade|roll ?back|undo|revert|reverse)\b", re.IGNORECASE)
 
 _ANNOUNCEMENT: Final = re.compile(
-    rf"\bto {_UNDO_WORD.pattern}|\b(below|following|this (file|part|section)|script here)\b|:\W*$", re.IGNORECASE
+    rf"\bto {_UNDO_WORD.pattern}|\b(below|following|this (file|part|section)|script here)\b|:[^\w:]*$", re.IGNORECASE
 )
 """Shows that a sentence introduces the SQL after it, as in `-- Run this to roll back`."""
 
@@ -86,8 +87,9 @@ def up_section(name: str, script: str) -> str:
     sql = "\n;".join(sections) if has_up_marker else script
     # Any down marker that remains is one at which the script cannot safely be cut.
     expects_down_marker = not has_down_marker and (has_up_marker or _has_up_heading(sql))
+    divided = DividedScript(sql)
     for comment in _comments(sql):
-        if comment.begins_line and _is_down_marker(comment, sql, is_expected=expects_down_marker):
+        if comment.begins_line and _is_down_marker(comment, divided, is_expected=expects_down_marker):
             raise _unclear_section(name, comment)
     return sql
 
@@ -97,17 +99,19 @@ def defects_in_script(name: str, sql: str) -> Iterator[Defect]:
 
     A defect keeps pending migrations from running, unless the database has already run one of its `passed_with`.
     """
+    script = DividedScript(sql)
+    has_up_heading = functools.cache(lambda: _has_up_heading(sql))
     for comment in _comments(sql):
         if _SUBSTITUTION.fullmatch(comment.text):
             problem = f"migration {name!r} uses ENVSUB, but environment variables are not substituted"
             yield Defect(name, problem, "write their values into the SQL", passed_with=(name,))
-        elif _is_informal_marker(comment, sql):
+        elif _is_informal_marker(comment, script, has_up_heading):
             problem = f"migration {name!r} seems to have a down section after {comment.text[:80]!r}"
             remedy = "remove that section. If it should run, or has run in another database, remove only the comment"
             yield Defect(name, problem, remedy, passed_with=(name,))
 
 
-def _is_down_marker(comment: _Comment, sql: str, *, is_expected: bool) -> bool:
+def _is_down_marker(comment: _Comment, script: DividedScript, *, is_expected: bool) -> bool:
     """Whether the comment is another tool's down marker, with SQL after it.
 
     If it could also be prose, that SQL must remove data, unless an up marker or heading has made it `is_expected`.
@@ -120,26 +124,29 @@ def _is_down_marker(comment: _Comment, sql: str, *, is_expected: bool) -> bool:
     else:
         return False
     if may_be_prose and not is_expected:
-        return removes_data(sql[comment.end :])
-    return has_sql(sql[comment.end :])
+        return script.removes_data_after(comment.end)
+    return script.has_sql_after(comment.end)
 
 
-def _is_informal_marker(comment: _Comment, sql: str) -> bool:
+def _is_informal_marker(comment: _Comment, script: DividedScript, has_up_heading: Callable[[], bool]) -> bool:
     """Whether an informal comment, such as `-- === ROLLBACK ===`, seems to begin a down section."""
     if not _UNDO_WORD.search(comment.text):
         return False
-    rest = sql[comment.end :]
     # The comment is a marker if the SQL after it only drops what the SQL before it has created.
     is_remark = _is_remark(comment)
-    if undoes(rest, sql[: comment.start], allow_assertions=is_remark):
+    if script.undoes_at(comment.end, allow_assertions=is_remark):
         return True
     # Otherwise it must be a heading: the counterpart of an up heading, or one between SQL and its removal.
     word = _heading_word(comment)
     if is_remark or not _UNDO_WORD.fullmatch(word):
         return False
-    if word.startswith("down") and not comment.continues_prose and _has_up_heading(sql):
-        return has_sql(rest)
-    return has_sql(sql[: comment.start]) and _STATEMENT_NEXT.match(sql, comment.end) is not None and removes_data(rest)
+    if word.startswith("down") and not comment.continues_prose and has_up_heading():
+        return script.has_sql_after(comment.end)
+    return (
+        script.has_sql_before(comment.start)
+        and _STATEMENT_NEXT.match(script.sql, comment.end) is not None
+        and script.removes_data_after(comment.end)
+    )
 
 
 def _is_remark(comment: _Comment) -> bool:
@@ -170,7 +177,7 @@ def _comments(script: str) -> Iterator[_Comment]:
     previous_end = 0
     prose_end: int | None = None
     last_comment_start = max(script.rfind("--"), script.rfind("/*"))
-    for token in TOKEN.finditer(script):
+    for token in scan(script):
         if token.start() > last_comment_start:  # a dump may have megabytes without a comment
             return
         text = token[0]
@@ -182,7 +189,7 @@ def _comments(script: str) -> Iterator[_Comment]:
             depth -= 1
         elif text == ";":
             depth = 0
-        # `TOKEN` leaves its first group empty for a comment.
+        # `scan` leaves the first group empty for a comment.
         elif token[1] is None and depth <= 0:
             line_breaks = script.count("\n", previous_end, token.start())
             begins_line = line_breaks > 0 or previous_end == 0
