@@ -14,7 +14,7 @@ UNITS: Final = "ms, s, min, h or d"
 
 def parse_duration(text: str) -> datetime.timedelta | None:
     """Parse a number with its unit, such as "2d" or "1.5 s". Return None for any other text, also for a bare number."""
-    found = re.fullmatch(r"([0-9]*\.?[0-9]+)\s*([a-z]+)", text.strip())
+    found = re.fullmatch(r"((?:[0-9]*\.)?[0-9]+)\s*([a-z]+)", text.strip())
     if found is None or found[2] not in _SECONDS_BY_UNIT:
         return None
     try:

@@ -64,7 +64,7 @@ def seconds(text: str, most: float = _SECONDS_MAX, *, may_be_zero: bool = False)
 
 def wall_time_ns(text: str) -> int:
     """Parse a time with its zone, and return it in nanoseconds since 1970."""
-    iso = re.sub(r"\s*UTC\Z", "Z", text.strip().upper())
+    iso = re.sub(r"(?<!\s)\s*UTC\Z", "Z", text.strip().upper())
     example = datetime.datetime.now().astimezone().isoformat(timespec="minutes")
     try:
         instant = datetime.datetime.fromisoformat(iso)

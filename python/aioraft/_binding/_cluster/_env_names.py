@@ -64,7 +64,7 @@ _LOCK_VARIABLES: Final = ("AIORAFT_LOCK", "AIORAFT_TOKEN")
 
 _KNOWN_WITHOUT_LONG_PREFIX: Final = frozenset({*LONG_NAMES, CONNECT, *COMMAND_VARIABLES, *_LOCK_VARIABLES})
 
-_SERVICE_LINK: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT_\d+_(TCP|UDP|SCTP)(_.+)?)")
+_SERVICE_LINK: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT_\d+_(TCP|UDP|SCTP)(_.+)?)", re.DOTALL)
 """Kubernetes sets such variables in pods for each Service, whose name may begin with "aioraft"."""
 
 _SHORT_PORT_VARIABLE: Final = re.compile(r"AIORAFT_((HTTP|NODE|LISTEN|ADVERTISE)_)?PORT")

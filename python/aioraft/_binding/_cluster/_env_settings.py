@@ -22,7 +22,8 @@ from ._env_names import LONG_NAMES, check_names, node_variable, setting_of
 _COMMENT: Final = re.compile(r"\s#|#\s")
 """After a value in quotes, systemd drops the space before the "#"."""
 
-_SUBSTITUTION: Final = re.compile(r"\$(\{[^}]*\}|\([^)]*\)|[A-Za-z_]\w*)|`[^`]+`")
+_SUBSTITUTION: Final = re.compile(r"\$(\{((?!\$\{)[^}])*\}|\(((?!\$\()[^)])*\)|[A-Za-z_]\w*)|`[^`]+`")
+"""Of nested substitutions this finds the innermost, so that many unclosed ones do not take quadratic time."""
 
 _IF_IN_USE: Final = ". If a node has run with this value, its name and its data directory path must stay the same"
 

@@ -118,6 +118,9 @@ class ServeSettings:
 _OBJECT_NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 """Names of objects, which are parts of URLs."""
 
+_PYTHON_CONSTANT: Final = re.compile(r"(?<!['/])\b(True|False|None)\b(?!['/])")
+"""A word beside a quote or a slash is part of a value."""
+
 
 def example() -> str:
     """Return the example file, which explains all sections."""
@@ -176,9 +179,7 @@ def with_toml_names(error: Exception | str) -> str:
     ):
         text = text.replace(python, toml)
     text = re.sub(r"TLS\((\w+)=(\"[^\"]*\")\)", r"tls.\1 = \2", text)
-    # A word beside a quote or a slash is part of a value.
-    constant = r"(?<!['/])\b(True|False|None)\b(?!['/])"
-    return re.sub(constant, lambda found: "true" if found[0] == "True" else "false", text)
+    return _PYTHON_CONSTANT.sub(lambda found: "true" if found[0] == "True" else "false", text)
 
 
 # Parsing

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from ._replicated import Replicated
 
-_MODULE_PREFIX: Final = re.compile(r"(?:\w+\.|<locals>\.)+(?=\w)")
+_MODULE_PREFIX: Final = re.compile(r"(?:\b\w+\.(?:<locals>\.)?|<locals>\.)(?=\w)")
 
 
 def ready_made_repr(target: Replicated, inherited: Any) -> str:

@@ -24,7 +24,7 @@ from ._servers import server_for
 
 App: TypeAlias = str | Callable[[], object]
 
-_NAME: Final = re.compile(r"(?P<folder>.*[/\\])?(?P<target>(?P<package>\w+)[\w.]*(?<!\.py):[\w.]+)")
+_NAME: Final = re.compile(r"(?P<folder>.*[/\\])?(?P<target>(?P<package>\w+)(\.[\w.]*)?(?<!\.py):[\w.]+)")
 
 
 class Application:
