@@ -109,7 +109,9 @@ def main() -> None:
     (FOLDER / "pytest.ini").write_text("[pytest]\n")  # not this repository's settings
     subprocess.run([program, "-m", "pytest", "--rootdir", FOLDER, "test_plugin.py"], cwd=FOLDER, check=True)
 
-    options = ["-q", "-n", "2", *([] if IS_NIGHTLY else ["-m", "not slow"])]
+    # An old FastAPI calls this, and the tests turn warnings into errors.
+    ignored = "ignore:'asyncio.iscoroutinefunction' is deprecated:DeprecationWarning"
+    options = ["-q", "-n", "2", "-W", ignored, *([] if IS_NIGHTLY else ["-m", "not slow"])]
     for name in SUPPORTED if IS_NIGHTLY else (OLDEST, NEWEST):
         python = interpreters.require(name)
         print(f"== {python}", flush=True)

@@ -15,6 +15,7 @@ import pytest
 
 import aioraft
 import aioraft.sync
+from aioraft._binding._cluster._state_machine_folder import open_state_folder
 from aioraft.sqlite import Database, SQLiteStateMachine, connect
 
 MIGRATIONS = {"1": "CREATE TABLE item (value)"}
@@ -45,7 +46,7 @@ class OwnFiles(aioraft.StateMachine[None], folder=True):
 
 class OwnDatabase(OwnFiles):
     def open_folder(self, folder):
-        self.file = sqlite3.connect(folder / "own.db")
+        self.file = sqlite3.connect(folder / "state.sqlite3")
         self.file.executescript("PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS item (value)")
 
 
@@ -143,12 +144,12 @@ def a_child_cannot_read_through_an_inherited_connection(folder):
 def the_exit_of_a_child_keeps_the_wal_of_a_later_process(folder):
     """The last connection to a database deletes its WAL, and an inherited one takes itself for the last."""
     has_ended, to_child = os.pipe()
-    loop, node = asyncio.new_event_loop(), plain_node(folder, Items())
-    loop.run_until_complete(node.start())
+    opened = asyncio.run(open_state_folder(OwnDatabase(), folder))
     if (child := os.fork()) == 0:
         os.read(has_ended, 1)
+        opened.close()
         sys.exit()
-    loop.run_until_complete(node.aclose())
+    opened.close()
     killed_writer = (
         "import os, sqlite3, sys; (db := sqlite3.connect(sys.argv[1])).executescript(sys.argv[2]); os._exit(0)"
     )
@@ -179,7 +180,7 @@ def a_child_never_takes_over_and_continues_with_the_next_process(folder):
         insert(db)
         turns.wait()
         turns.wait()
-        with pytest.raises(aioraft.ReadTimeoutError, match=REFUSAL):
+        with pytest.raises(aioraft.ReadTimeoutError, match=f"No process runs .*{REFUSAL}"):
             db.fetch("SELECT 1", timeout=2)  # longer than any worker waits for a vacant node
         turns.wait()
         insert(db)
