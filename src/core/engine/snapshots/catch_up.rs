@@ -83,7 +83,7 @@ impl SnapshotCatchUp {
         // Followers that have reached `index` have caught up. A snapshot that is still being sent may be newer too.
         self.peers.retain(|_, follower| follower.index < index || !follower.has_installed);
         let allowed = self.peers.values().map(|follower| follower.index).fold(index, u64::min);
-        self.deferred_compaction = Some(index).filter(|_| allowed < index);
+        self.deferred_compaction = (allowed < index).then_some(index);
         allowed
     }
 }

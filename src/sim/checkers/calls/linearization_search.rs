@@ -276,8 +276,8 @@ mod tests {
             let answer = if takes_effect { object.act(action) } else { None };
             let answer = if rng.u32(0..8) == 0 { Some(rng.u64(0..4)) } else { answer };
             let (called, ended) = (10 * number - rng.u64(0..=10 * number), 10 * number + rng.u64(0..30));
-            let ended = Some(ended).filter(|_| !is_lost);
-            HistoryCall { called, ended, action, answer: Some(answer).filter(|_| !is_lost && rng.u32(0..9) > 0) }
+            let ended = (!is_lost).then_some(ended);
+            HistoryCall { called, ended, action, answer: (!is_lost && rng.u32(0..9) > 0).then_some(answer) }
         });
         calls.collect()
     }
