@@ -120,7 +120,7 @@ use parking_lot::Mutex;
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 
 pub(super) use self::directory::if_exists;
-pub(crate) use self::directory::DataDirLock;
+pub(crate) use self::directory::{is_locked, DataDirLock};
 use self::directory::{FileQueue, Listing};
 use self::directory_check::PresenceCheck;
 use self::files::LogFiles;

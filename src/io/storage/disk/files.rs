@@ -8,7 +8,8 @@
 //!   process ends then, the directory cannot be opened again. With this rule, the directory stays as a kill at the
 //!   moment of the failure would leave it.
 //! - **A log can be opened read-only** ([`LogFiles::read_only`]). raft-engine then works in a temporary directory with
-//!   empty files of the same names, and reads the log's own files instead. All its changes stay deferred.
+//!   empty files of the same names, and reads the log's own files instead. All its changes stay deferred. If a running
+//!   node shortens one of these files meanwhile, reading the lost part is an error, on which raft-engine does not panic.
 //! - **The tail guard is updated before a file is deleted.** The guard records durably that the file may be missing. It
 //!   also records how much of raft-engine's rewrite queue must exist: earlier releases have copied live data to the
 //!   files of that queue. The [`Reclaimer`] then deletes the file, in another thread.
@@ -128,6 +129,8 @@ struct OpenFile {
     shared: Arc<FilesState>,
     /// The size that raft-engine sees.
     size: AtomicU64,
+    /// The size that raft-engine saw when it opened the file.
+    opened_size: u64,
     /// Where the space ends that was allocated in advance; 0 if there is none.
     allocated: AtomicU64,
     zeros: Mutex<ZerosAhead>,
@@ -409,12 +412,15 @@ impl LogFiles {
     fn new_handle(&self, file: File, path: &Path) -> io::Result<LogFile> {
         let size = file.metadata()?.len();
         self.0.open_files.lock().insert(path.to_path_buf(), FileId::of(&file)?);
+        let name = parse_name(path);
+        let torn = name.and_then(|name| self.0.torn.lock().get(&name).copied());
         let inner = OpenFile {
             file,
             path: path.to_path_buf(),
-            name: parse_name(path),
+            name,
             shared: self.0.clone(),
             size: AtomicU64::new(size),
+            opened_size: torn.map_or(size, |(bytes, _)| bytes),
             allocated: AtomicU64::new(0),
             zeros: Mutex::default(),
             deferred: Mutex::new(Vec::new()),
@@ -424,7 +430,7 @@ impl LogFiles {
         if let Some((queue, number)) = inner.name {
             self.0.handles.lock().insert(FileKey::new(queue, number), Arc::downgrade(&inner));
         }
-        if let Some((bytes, is_deferred)) = inner.name.and_then(|name| self.0.torn.lock().get(&name).copied()) {
+        if let Some((bytes, is_deferred)) = torn {
             inner.hide_torn_end(bytes, is_deferred);
         }
         Ok(LogFile(inner))
@@ -503,6 +509,20 @@ impl FilesState {
 impl OpenFile {
     fn try_io<T>(&self, operation: &'static str, f: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
         self.shared.try_io(&self.path, operation, || f(self))
+    }
+
+    /// Fails if the file ends at `offset` because another process has shortened it: a running node truncates the files
+    /// that it has purged. raft-engine would panic on such a short read of a batch.
+    ///
+    /// A log that is open for writing has no such process. There a short read is a torn end, which recovery handles.
+    fn check_not_shortened(&self, offset: u64) -> io::Result<()> {
+        if offset >= self.opened_size || matches!(self.shared.access, Access::ReadWrite(_)) {
+            return Ok(());
+        }
+        let error = || io::Error::new(io::ErrorKind::UnexpectedEof, "the file has become shorter since it was opened");
+        // The failure is also stored, because recovery takes any error in the newest file for the end of the log.
+        self.shared.failure.lock().get_or_insert_with(|| file_error::io(&self.path, "read", error()));
+        Err(error())
     }
 
     /// Defers a change if the log is still being opened. Returns whether it did.
@@ -716,6 +736,9 @@ impl Read for Cursor {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         LAST_READ.set(self.file.name);
         let read = self.file.file.read_at(bytes, self.offset)?;
+        if read == 0 && !bytes.is_empty() {
+            self.file.check_not_shortened(self.offset)?;
+        }
         self.offset += read as u64;
         Ok(read)
     }

@@ -2,7 +2,8 @@
 //!
 //! A file system frees a file's blocks when its last name and its last descriptor are gone. On ext4 with `discard`, that
 //! takes 30 to 100 ms for a log file, and delays every fsync on the same disk. So a log file is truncated in steps, with
-//! pauses in which the log's writes have the disk to themselves.
+//! pauses in which the log's writes have the disk to themselves. That happens even if a reader such as `aioraft inspect`
+//! has the file open: a slow reader must not keep the disk full. Its read then fails, and it starts again.
 //!
 //! A purged file holds nothing that is needed, and the guard already allows it to be missing. If the process ends
 //! before the file is deleted, the log is as if it had not been purged, and the next purge deletes the file.

@@ -229,11 +229,23 @@ fn open_read_only(
 ) -> Result<LogStore, StorageError> {
     let files = LogFiles::read_only(log, effective_guard);
     truncate_torn_batches(log, listing, &files)?;
+    recover_read_only(log, listing, files, fallback_temp_dir)
+}
+
+/// Lets raft-engine recover the log from these read-only `files`.
+pub(super) fn recover_read_only(
+    log: &Path,
+    listing: &Listing,
+    files: LogFiles,
+    fallback_temp_dir: Option<&Path>,
+) -> Result<LogStore, StorageError> {
     // The directory is needed until raft-engine has opened the files.
     let dir = TemporaryDir::new(&std::env::temp_dir(), listing);
     let dir = dir.or_else(|error| fallback_temp_dir.map_or(Err(error), |parent| TemporaryDir::new(parent, listing)))?;
     let engine = open_engine(&dir.0, log, &files, LogOptions::default())?;
-    Ok(LogStore::new(engine, None, files, log))
+    let store = LogStore::new(engine, None, files, log);
+    // If a file was shortened meanwhile, raft-engine may have stopped before the end of the log.
+    store.files.take_failure().map_or(Ok(store), Err)
 }
 
 /// A temporary directory in which raft-engine opens a log read-only.

@@ -155,6 +155,44 @@ fn a_file_that_becomes_shorter_while_it_is_read_is_read_again() {
     assert!(!error(std::io::ErrorKind::PermissionDenied.into()).may_be_a_race());
 }
 
+#[cfg(unix)] // on Windows, the reclaimer truncates no file
+#[test]
+fn reading_entries_of_a_file_that_the_node_has_freed_is_a_race() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut writer, _reader, _) = open_small(dir.path());
+    write_small(&mut writer, 1..50);
+    let view = view(dir.path()).unwrap();
+    for next in (50..2000).step_by(5) {
+        let mut group = entries(1, next..next + 5, 1, 400);
+        group.truncated = Some((next - 1, 1));
+        writer.write(batch([group])).unwrap();
+        while writer.maintain().unwrap().is_some_and(|delay| delay.is_zero()) {}
+    }
+    assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > 1, "nothing was purged");
+
+    let error = view.log.as_ref().unwrap().reader.entries(1, 1, 50, u64::MAX).unwrap_err();
+    assert!(error.may_be_a_race(), "{error}");
+    assert!(!view.is_still_valid(dir.path()).unwrap());
+}
+
+#[test]
+fn a_newest_file_that_is_shortened_during_recovery_is_a_race_and_no_torn_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut writer, reader, _) = open_small(dir.path());
+    write_small(&mut writer, 1..50);
+    drop((writer, reader));
+    let (log, path) = (dir.path().join("log"), newest_log_file(dir.path()));
+    let listing = Listing::read(&log).unwrap();
+    let bytes = fs::metadata(&path).unwrap().len();
+
+    // raft-engine sees the size from before the truncation.
+    let files = LogFiles::read_only(&log, Guard::default());
+    files.truncate_before_opening(FileQueue::Append, *listing.append.last().unwrap(), bytes);
+    fs::File::options().write(true).open(&path).unwrap().set_len(bytes / 2).unwrap();
+    let error = super::view::recover_read_only(&log, &listing, files, None).err().unwrap();
+    assert!(error.may_be_a_race(), "{error}");
+}
+
 #[test]
 fn a_busy_log_is_never_reported_as_damaged() {
     let dir = tempfile::tempdir().unwrap();
