@@ -11,6 +11,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 
 use super::exit::PythonCall;
+use crate::interrupts;
 use crate::system::clock;
 
 /// A field's value.
@@ -172,7 +173,7 @@ impl Loggers {
             logger.call_method("error", message, Some(&keywords))
         });
         if let Err(error) = logged {
-            error.write_unraisable(py, None);
+            interrupts::report(py, error, None);
         }
     }
 

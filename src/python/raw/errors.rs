@@ -6,6 +6,8 @@ use pyo3::import_exception;
 use pyo3::prelude::*;
 use raft::{Error, StorageError};
 
+use crate::interrupts;
+
 import_exception!(aioraft.raw._errors, RawError);
 import_exception!(aioraft.raw._errors, CodecError);
 import_exception!(aioraft.raw._errors, CompactedError);
@@ -57,6 +59,12 @@ fn storage_error_to_py(error: &StorageError) -> PyErr {
         StorageError::SnapshotTemporarilyUnavailable => SnapshotTemporarilyUnavailableError::new_err(text),
         StorageError::Other(_) => RawError::new_err(text),
     }
+}
+
+/// The class and the text of an exception, such as "OSError: no space left".
+pub fn describe(py: Python<'_>, error: &PyErr) -> String {
+    let class = error.get_type(py).qualname().map_or_else(|_| "?".to_owned(), |name| interrupts::text_of(&name));
+    format!("{class}: {}", interrupts::text_of(error.value(py)))
 }
 
 /// Converts an exception of a Python storage to raft-rs' error. `None` if raft-rs has no such error.

@@ -16,9 +16,9 @@ const REPR_TUPLE_CHARS_MAX: usize = 200;
 pub fn shown<'py>(py: Python<'py>, value: impl IntoPyObjectExt<'py>) -> PyResult<String> {
     let value = value.into_bound_py_any(py)?;
     if let Some(prefix) = value.cast::<PyBytes>().ok().and_then(|bytes| bytes.as_bytes().get(..=REPR_BYTES_MAX)) {
-        return Ok(format!("{}...", PyBytes::new(py, &prefix[..REPR_BYTES_MAX]).repr()?));
+        return Ok(format!("{}...", PyBytes::new(py, &prefix[..REPR_BYTES_MAX]).repr()?.to_string_lossy()));
     }
-    let Ok(items) = value.cast::<PyTuple>() else { return Ok(value.repr()?.to_string()) };
+    let Ok(items) = value.cast::<PyTuple>() else { return Ok(value.repr()?.to_string_lossy().into_owned()) };
     let mut text = String::new();
     for item in items {
         if text.len() > REPR_TUPLE_CHARS_MAX {

@@ -1,9 +1,9 @@
 //! Passes raft-rs' log records to Python's logger `aioraft.raw`. raft-rs runs only inside calls from Python, so this
 //! needs no queue.
 
-use pyo3::exceptions::PyKeyboardInterrupt;
 use pyo3::prelude::*;
 
+use crate::interrupts;
 use crate::logging::{record_from_slog, Loggers};
 use crate::once::FirstValue;
 
@@ -27,14 +27,8 @@ impl slog::Drain for PythonDrain {
             let loggers = LOGGERS.get_or_try_init(py, || Loggers::new(py));
             let logged =
                 loggers.and_then(|loggers| loggers.handle(py, &record_from_slog("raw", level, record, values)));
-            match logged {
-                Ok(()) => {}
-                // Raise KeyboardInterrupt again after raft-rs has returned.
-                Err(error) if error.is_instance_of::<PyKeyboardInterrupt>(py) => {
-                    let interrupted = py.import("_thread").and_then(|thread| thread.call_method0("interrupt_main"));
-                    interrupted.map_or_else(|error| error.write_unraisable(py, None), drop);
-                }
-                Err(error) => error.write_unraisable(py, None),
+            if let Err(error) = logged {
+                interrupts::report(py, error, None);
             }
         });
         Ok(())

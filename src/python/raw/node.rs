@@ -18,6 +18,7 @@ use super::ready::{LightReady, Ready, Status};
 use super::storage::{EntriesContext, StorageAdapter};
 use super::view::Raft;
 use crate::hints::{Bytes, RawConfig, RawStorage};
+use crate::interrupts;
 
 fn panicked_error(text: String, cause: Option<PyErr>) -> PyErr {
     let error = PanickedError::new_err(text);
@@ -38,12 +39,12 @@ impl FromPyObject<'_, '_> for Change {
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         let v1 = object.extract::<ConfChange>().map(Self::V1);
-        v1.or_else(|_| object.extract::<ConfChangeV2>().map(Self::V2)).map_err(|_| {
-            PyTypeError::new_err(format!(
+        v1.or_else(|_| object.extract::<ConfChangeV2>().map(Self::V2)).or_else(|_| {
+            Err(PyTypeError::new_err(format!(
                 "a ConfChange or ConfChangeV2 is needed, not {}; `decode` of these classes reads one from an entry's \
                  data",
-                object.get_type()
-            ))
+                object.get_type().str()?.to_string_lossy()
+            )))
         })
     }
 }
@@ -82,16 +83,19 @@ impl RawNode {
     /// Calls raft-rs, even while a `Ready` is outstanding.
     pub fn write<T>(&mut self, write: impl FnOnce(&mut raft::RawNode<StorageAdapter>) -> T) -> PyResult<T> {
         self.check_not_failed()?;
-        let outcome = catch_panic(|| write(&mut self.node));
-        let raised = self.node.store().take_exceptions();
-        if let Some(error) = raised.unknown {
-            self.failure = Some(format!("its storage raised {error}"));
-            return Err(error);
-        }
-        outcome.map_err(|panic| {
-            let failure = format!("raft-rs has found an invalid state: {panic}");
-            self.failure = Some(failure.clone());
-            panicked_error(failure, raised.known)
+        interrupts::scope(|| {
+            let outcome = catch_panic(|| write(&mut self.node));
+            let raised = self.node.store().take_exceptions();
+            if let Some(error) = raised.unknown {
+                let raised = Python::attach(|py| errors::describe(py, &error));
+                self.failure = Some(format!("its storage raised {raised}"));
+                return Err(error);
+            }
+            outcome.map_err(|panic| {
+                let failure = format!("raft-rs has found an invalid state: {panic}");
+                self.failure = Some(failure.clone());
+                panicked_error(failure, raised.known)
+            })
         })
     }
 
@@ -120,14 +124,19 @@ impl RawNode {
     /// Reads the state of raft-rs.
     pub fn read<T>(&self, read: impl FnOnce(&raft::RawNode<StorageAdapter>) -> T) -> PyResult<T> {
         self.check_not_failed()?;
-        let outcome = catch_panic(|| read(&self.node));
-        let raised = self.node.store().take_exceptions();
-        match raised.unknown {
-            Some(error) => Err(error),
-            None => outcome.map_err(|panic| {
-                panicked_error(format!("raft-rs found an invalid state during a read-only call: {panic}"), raised.known)
-            }),
-        }
+        interrupts::scope(|| {
+            let outcome = catch_panic(|| read(&self.node));
+            let raised = self.node.store().take_exceptions();
+            match raised.unknown {
+                Some(error) => Err(error),
+                None => outcome.map_err(|panic| {
+                    panicked_error(
+                        format!("raft-rs found an invalid state during a read-only call: {panic}"),
+                        raised.known,
+                    )
+                }),
+            }
+        })
     }
 
     fn take_ready(&mut self, ready: &Bound<'_, Ready>) -> PyResult<raft::Ready> {
@@ -161,7 +170,7 @@ impl RawNode {
         let config = config::read(&config)?;
         let store = StorageAdapter::new(&storage.0);
         let raised = Arc::clone(&store.exceptions);
-        let outcome = catch_panic(|| raft::RawNode::new(&config, store, &logger()));
+        let outcome = interrupts::scope(|| Ok(catch_panic(|| raft::RawNode::new(&config, store, &logger()))))?;
         let raised = std::mem::take(&mut *raised.lock());
         if let Some(error) = raised.unknown {
             return Err(error);

@@ -13,6 +13,7 @@ use super::messages::{self, ConfState, Entry, HardState, Snapshot};
 use super::progress::check_has_successor;
 use crate::exit::PythonCall;
 use crate::hints::Many;
+use crate::interrupts;
 
 /// `Memory` has a lock of its own, but panics at an invalid argument. This lock spans the check and the call.
 type SharedMemory = Arc<Mutex<Memory>>;
@@ -57,10 +58,11 @@ impl StorageAdapter {
             work(self.object.bind(py)).map_err(|error| {
                 let known = errors::to_storage_error(py, &error);
                 // This runs Python code, so it must not hold the lock.
-                let text = error.to_string();
+                let text = errors::describe(py, &error);
                 let mut raised = self.exceptions.lock();
                 match known {
                     Some(_) => raised.known = Some(error),
+                    None if interrupts::stops_event_loop(py, &error) => raised.unknown = Some(error),
                     // Later exceptions are consequences of the first one.
                     None => _ = raised.unknown.get_or_insert(error),
                 }

@@ -113,7 +113,7 @@ delegate! {
 
     /// The node's role, term and indexes.
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        Ok(self.0.bind(py).repr()?.to_string().replacen("RawNode", "Raft", 1))
+        Ok(self.0.bind(py).repr()?.to_string_lossy().replacen("RawNode", "Raft", 1))
     }
 
     /// The node's id.

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use aioraft_io::monitor::Monitor;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 
 use super::descriptor::Descriptor;
+use super::wakeups::LOST_CALLBACK_DELAY;
 use crate::app_channel::Wake;
 use crate::exit::attach;
 use crate::once::intern;
@@ -99,8 +101,10 @@ impl LoopWaker {
 
     /// Clears the waker. Call this on the loop's thread, before the last check of the queues.
     pub fn clear(&self) {
-        if let (Target::Descriptor(descriptor), None) = (&self.target, self.thread.get()) {
-            descriptor.clear();
+        match (&self.target, self.thread.get()) {
+            (_, Some(thread)) => thread.state.lock().repeat_after = None,
+            (Target::Descriptor(descriptor), None) => descriptor.clear(),
+            (Target::Simulated(..) | Target::OfGroup(..), None) => {}
         }
     }
 
@@ -153,20 +157,32 @@ struct WakerThread {
 #[derive(Default)]
 struct WakerThreadState {
     is_woken: bool,
+    /// Set until the waker is cleared. asyncio loses a callback if a signal handler raises just before it begins, so the
+    /// last wake-up is repeated after this time. The time doubles, because the loop may be blocked or stopped.
+    repeat_after: Option<Duration>,
     is_closed: bool,
 }
 
 impl WakerThread {
     fn wake(&self) {
-        self.state.lock().is_woken = true;
+        let mut state = self.state.lock();
+        state.is_woken = true;
+        state.repeat_after = Some(LOST_CALLBACK_DELAY);
+        drop(state);
         self.state.notify();
     }
 
-    /// Waits for a wake-up. Returns false once the waker is closed.
+    /// Waits for a wake-up, or for the time to repeat one. Returns false once the waker is closed.
     fn wait(&self) -> bool {
         let mut state = self.state.lock();
+        let began_at = Instant::now();
         while !state.is_woken && !state.is_closed {
-            state = self.state.wait(state, None);
+            let time_left = state.repeat_after.map(|delay| delay.saturating_sub(began_at.elapsed()));
+            if time_left == Some(Duration::ZERO) {
+                state.repeat_after = state.repeat_after.map(|delay| delay.saturating_mul(2));
+                break;
+            }
+            state = self.state.wait(state, time_left);
         }
         state.is_woken = false;
         !state.is_closed

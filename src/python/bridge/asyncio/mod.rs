@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `futures` | creates, resolves and fails asyncio futures |
 //! | `task_future` | a cheaper future for proposals and reads, whose tasks resume together |
+//! | `wakeups` | the callback of the loop that resumes those tasks, and flushes their next calls |
 //! | `loop_waker`, `descriptor` | wakes the loop without the GIL, through a file descriptor or a helper thread |
 //! | `time_budget` | how long a node may work in one turn of a busy loop |
 //! | `call_queue` | passes the calls of other threads to a loop |
@@ -16,3 +17,4 @@ pub mod loop_waker;
 pub mod task_future;
 pub mod time_budget;
 pub mod tokio_runtime;
+pub mod wakeups;

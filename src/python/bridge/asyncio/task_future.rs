@@ -1,4 +1,4 @@
-//! `TaskFuture`: a future that only one task awaits. `Wakeups`: resumes many such tasks in one callback of the loop.
+//! `TaskFuture`: a future that only one task awaits. `Wakeups` resumes many such tasks in one callback of the loop.
 //!
 //! Creating an `asyncio.Future`, scheduling its callback and running that callback take eight calls of the loop's
 //! Python functions. Under load, these calls limit the rate of proposals. A task can await any object with the
@@ -9,32 +9,20 @@
 //! A `PythonCall` guard makes the interpreter's exit wait while Rust calls Python code. During that wait, `Wakeups`
 //! resumes no task.
 
-use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use pyo3::exceptions::asyncio::{CancelledError, InvalidStateError};
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyStopIteration};
 use pyo3::prelude::*;
-use pyo3::types::{PyCFunction, PyDict};
+use pyo3::types::PyCFunction;
 use pyo3::{PyTraverseError, PyVisit};
 
-use super::futures::Futures;
+use super::futures::schedule_done_callback;
 use crate::app_channel::Token;
 use crate::exit::PythonCall;
-use crate::once::{intern, FirstValue};
-
-thread_local! {
-    /// The address of the event loop in whose callback this thread resumes tasks; otherwise 0.
-    static RESUMING_LOOP: Cell<usize> = const { Cell::new(0) };
-}
-
-/// Whether the caller is a task that [`Wakeups`] has resumed on this loop. The loop is then running, and no call of its
-/// Python code is needed to find that out.
-#[inline]
-pub fn is_resumed_on(event_loop: &Py<PyAny>) -> bool {
-    RESUMING_LOOP.get() == event_loop.as_ptr().addr()
-}
+use crate::interrupts;
+use crate::once::FirstValue;
 
 /// The future of a call. Only the task that made the call awaits it, and does so at once.
 #[pyclass(frozen, module = "aioraft._core")]
@@ -88,6 +76,12 @@ impl TaskFuture {
         self.state.lock().query = Some(query);
     }
 
+    /// Gives a pending future its result, without resuming its task. Returns false if it had ended before.
+    #[inline]
+    pub(super) fn set_result(&self, result: Py<PyAny>) -> bool {
+        self.settle(FutureEnd::Result(result))
+    }
+
     /// Ends a pending future. Returns false if it had ended before.
     fn settle(&self, end: FutureEnd) -> bool {
         let mut state = self.state.lock();
@@ -100,13 +94,12 @@ impl TaskFuture {
     }
 
     /// Lets the loop resume the task in a callback of its own, as `asyncio.Future` does.
-    fn schedule(this: &Bound<'_, Self>) -> PyResult<()> {
+    pub(super) fn schedule(this: &Bound<'_, Self>) -> PyResult<()> {
         let _call = PythonCall::begin();
         let py = this.py();
         let Some(Callback { function, context }) = this.get().state.lock().task.take() else { return Ok(()) };
-        let keywords = PyDict::new(py);
-        keywords.set_item(intern!(py, "context"), context)?;
-        this.get().event_loop.call_method(py, intern!(py, "call_soon"), (function, this), Some(&keywords)).map(drop)
+        let event_loop = this.get().event_loop.bind(py);
+        interrupts::scope(|| schedule_done_callback(event_loop, this, function.bind(py), context.bind(py)))
     }
 
     /// Resumes the task of a future that has a result. The task runs until its next `await`.
@@ -114,7 +107,7 @@ impl TaskFuture {
     /// A task calls `result()` on the argument of its callback, only to find out whether that raises. It then takes the
     /// result from the future that it awaits. CPython's own task skips that call for an `asyncio.Future`, so it gets
     /// `any_resolved`, which is one.
-    fn resume(this: &Bound<'_, Self>, any_resolved: &Bound<'_, PyAny>) -> PyResult<()> {
+    pub(super) fn resume(this: &Bound<'_, Self>, any_resolved: &Bound<'_, PyAny>) -> PyResult<()> {
         let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };
         let py = this.py();
         let Some(Callback { function, context }) = this.get().state.lock().task.take() else { return Ok(()) };
@@ -258,99 +251,5 @@ impl TaskFuture {
     fn __clear__(&self) {
         let held = self.state.try_lock().map(|mut state| std::mem::take(&mut *state));
         drop(held);
-    }
-}
-
-/// A callback of the event loop, which resumes the tasks of resolved futures in order.
-#[pyclass(frozen, module = "aioraft._core")]
-pub struct Wakeups {
-    /// See [`TaskFuture::resume`].
-    any_resolved: Py<PyAny>,
-    futures: Mutex<Vec<Py<TaskFuture>>>,
-}
-
-#[pymethods]
-impl Wakeups {
-    fn __call__(&self, py: Python<'_>) -> PyResult<()> {
-        let futures = std::mem::take(&mut *self.futures.lock());
-        let _resuming = futures.first().map(|future| Resuming::begin(&future.get().event_loop));
-        let mut futures = futures.into_iter();
-        let resumed =
-            futures.try_for_each(|future| TaskFuture::resume(&future.into_bound(py), self.any_resolved.bind(py)));
-        // Futures are left only if a task raised KeyboardInterrupt or SystemExit, which stops the loop. Schedule their
-        // tasks, because the loop may run again.
-        futures.try_for_each(|future| TaskFuture::schedule(future.bind(py))).and(resumed)
-    }
-
-    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.any_resolved)?;
-        self.futures.try_lock().map_or(Ok(()), |futures| futures.iter().try_for_each(|future| visit.call(future)))
-    }
-}
-
-/// Sets [`RESUMING_LOOP`] until it is dropped.
-struct Resuming {
-    previous: usize,
-}
-
-impl Resuming {
-    fn begin(event_loop: &Py<PyAny>) -> Self {
-        Self { previous: RESUMING_LOOP.replace(event_loop.as_ptr().addr()) }
-    }
-}
-
-impl Drop for Resuming {
-    fn drop(&mut self) {
-        RESUMING_LOOP.set(self.previous);
-    }
-}
-
-/// Resolves several futures during one callback of their loop. Their tasks resume together, in one later callback.
-#[derive(Default)]
-pub enum Resolver {
-    /// No future is resolved yet.
-    #[default]
-    Unused,
-    /// This `Wakeups` is scheduled on the loop, and will resume all the tasks.
-    Together(Py<Wakeups>),
-    /// The loop is in debug mode, in which it logs slow callbacks by name. So each task gets its own callback.
-    Separately,
-}
-
-impl Resolver {
-    /// Resolves `future`, unless its task has cancelled it.
-    pub fn resolve(
-        &mut self,
-        futures: &Futures,
-        future: &Bound<'_, TaskFuture>,
-        result: Bound<'_, PyAny>,
-    ) -> PyResult<()> {
-        if !future.get().settle(FutureEnd::Result(result.unbind())) {
-            return Ok(());
-        }
-        if let Self::Unused = self {
-            // After an error, such as KeyboardInterrupt in the loop's code, the task must still be resumed.
-            *self = Self::begin(future.py(), futures).or_else(|error| {
-                TaskFuture::schedule(future)?;
-                Err(error)
-            })?;
-        }
-        match self {
-            Self::Together(wakeups) => wakeups.get().futures.lock().push(future.clone().unbind()),
-            Self::Unused | Self::Separately => TaskFuture::schedule(future)?,
-        }
-        Ok(())
-    }
-
-    /// Schedules an empty `Wakeups` on the loop, unless that is in debug mode. The caller adds futures to it before it
-    /// runs.
-    fn begin(py: Python<'_>, futures: &Futures) -> PyResult<Self> {
-        let event_loop = futures.event_loop(py);
-        if event_loop.call_method0(intern!(py, "get_debug"))?.is_truthy()? {
-            return Ok(Self::Separately);
-        }
-        let wakeups = Py::new(py, Wakeups { any_resolved: futures.any_resolved(py), futures: Mutex::default() })?;
-        event_loop.call_method1(intern!(py, "call_soon"), (&wakeups,))?;
-        Ok(Self::Together(wakeups))
     }
 }

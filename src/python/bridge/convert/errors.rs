@@ -6,11 +6,11 @@
 #![allow(missing_docs)] // import_exception! takes no docs: see python/aioraft/_binding/_errors.py
 
 use aioraft_core::compat::phrases::RefusalCause;
-use pyo3::exceptions::{PyKeyboardInterrupt, PySystemExit};
 use pyo3::import_exception;
 use pyo3::prelude::*;
 
 use crate::app_channel::{Exclusion, Failure, Fatal};
+use crate::interrupts;
 
 macro_rules! import_exceptions {
     ($($module:expr => $name:ident,)*) => {
@@ -100,12 +100,6 @@ pub fn no_time_to_propose() -> PyErr {
     ProposalTimeoutError::new_err(
         "timeout = 0: no time was left for the proposal, so it was not sent and is not committed; raise the timeout",
     )
-}
-
-/// Whether `error` is KeyboardInterrupt or SystemExit. If a callback raises one of them, the event loop stops and
-/// re-raises it.
-pub fn stops_event_loop(py: Python<'_>, error: &PyErr) -> bool {
-    error.is_instance_of::<PyKeyboardInterrupt>(py) || error.is_instance_of::<PySystemExit>(py)
 }
 
 /// Whether aioraft itself has raised `error`, because this build does not fit the stored data. That is no defect of the
@@ -250,7 +244,7 @@ pub fn fatal_error(reason: &Fatal, committed: Option<bool>) -> PyErr {
 /// `outcome` is None.
 pub fn stopped_error(py: Python<'_>, reason: &Fatal, commitment: PendingOutcome) -> PyErr {
     let committed = (commitment == PendingOutcome::NotCommitted).then_some(false);
-    let error = fatal_error(reason, committed);
+    let error = interrupts::build_error(py, || fatal_error(reason, committed));
     if commitment == PendingOutcome::NoProposal {
         if let Err(failed) = error.value(py).setattr("outcome", py.None()) {
             return failed;

@@ -30,6 +30,7 @@ use tracing::subscriber::Interest;
 
 use self::slow_commands::{SlowCommand, SlowCommandLog};
 use super::asyncio::loop_waker::LoopWaker;
+use crate::interrupts;
 use crate::logging::{record_from_slog, LogRecord, Loggers, Value};
 use crate::node::health::app_progress_watchdog::BYPASSES_LOOP;
 use crate::system::clock;
@@ -148,22 +149,26 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// Reads the levels of Python's loggers, at most once in [`LEVEL_REFRESH_INTERVAL`].
-    pub fn refresh_levels(&self, py: Python<'_>) {
+    /// Reads the levels of Python's loggers, at most once in [`LEVEL_REFRESH_INTERVAL`]. Returns only KeyboardInterrupt
+    /// and SystemExit.
+    pub fn refresh_levels(&self, py: Python<'_>) -> PyResult<()> {
         let now = Instant::now();
         {
             let mut last_refresh = self.queue.last_refresh.lock();
             if last_refresh.is_some_and(|last| now.duration_since(last) < LEVEL_REFRESH_INTERVAL) {
-                return;
+                return Ok(());
             }
             *last_refresh = Some(now);
         }
-        for (name, threshold) in SUBSYSTEMS.iter().zip(&self.queue.thresholds) {
-            let level =
-                self.loggers.get(py, name).and_then(|logger| logger.call_method0("getEffectiveLevel")?.extract());
-            // If the application's logging raises an error here, use the level WARNING.
-            threshold.store(level.map_or(30, |level: i64| level.clamp(0, 255) as u8), Ordering::Relaxed);
-        }
+        interrupts::scope(|| {
+            for (name, threshold) in SUBSYSTEMS.iter().zip(&self.queue.thresholds) {
+                let read = || self.loggers.get(py, name)?.call_method0("getEffectiveLevel")?.extract::<i64>();
+                // If the application's logging raises an error here, use the level WARNING.
+                let level = interrupts::retry(py, read).map_or(30, |level| level.clamp(0, 255) as u8);
+                threshold.store(level, Ordering::Relaxed);
+            }
+            Ok(())
+        })
     }
 
     /// Passes at most `limit` records to Python.
@@ -171,7 +176,7 @@ impl Logs {
         for _ in 0..limit {
             let Some(record) = self.queue.pop() else { return };
             if let Err(error) = self.loggers.handle(py, &record) {
-                error.write_unraisable(py, None);
+                interrupts::report(py, error, None);
             }
         }
     }

@@ -17,6 +17,7 @@ use crate::bridge::convert::errors::{self, PendingOutcome};
 use crate::bridge::process::clock::instant;
 use crate::bridge::process::owner::ForeignThread;
 use crate::exit::PythonCall;
+use crate::interrupts;
 
 /// How long to wait for the driver's thread after its last completion.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -172,7 +173,8 @@ impl DriverHandle {
         let _call = PythonCall::begin();
         let keywords = PyDict::new(this.py());
         keywords.set_item("context", self.context.get())?;
-        event_loop.call_method(method_name, (this.getattr("_dispatch")?,), Some(&keywords))?;
+        let dispatch = this.getattr("_dispatch")?;
+        interrupts::retry(this.py(), || event_loop.call_method(method_name, (&dispatch,), Some(&keywords)))?;
         Ok(())
     }
 
@@ -181,9 +183,9 @@ impl DriverHandle {
         let _call = PythonCall::begin();
         // Only a waker with a descriptor, and without its own thread, was registered with `add_reader`.
         if let Some(fd) = self.waker.fd().filter(|_| !self.waker.has_thread()) {
-            let removed = self.futures.event_loop(py).call_method1("remove_reader", (fd,));
+            let removed = interrupts::retry(py, || self.futures.event_loop(py).call_method1("remove_reader", (fd,)));
             if let Err(error) = removed {
-                error.write_unraisable(py, None);
+                interrupts::report(py, error, None);
             }
         }
         self.waker.close();
@@ -211,7 +213,7 @@ impl DriverHandle {
     /// Logs why the node has stopped, whether or not a call is pending.
     fn log_stop(&self, py: Python<'_>, message: &str, cause: Option<&PyErr>) {
         // KeyboardInterrupt and SystemExit need no log record: the event loop raises them to the application.
-        if cause.is_some_and(|cause| errors::stops_event_loop(py, cause)) {
+        if cause.is_some_and(|cause| interrupts::stops_event_loop(py, cause)) {
             return;
         }
         let subject = match &self.identity.group_name {
@@ -231,7 +233,7 @@ impl DriverHandle {
         if let Some(fatal) = &fatal {
             let start_waiter = self.state.lock().lifecycle.start_waiter.take();
             if let Some(future) = start_waiter {
-                self.futures.fail(py, future.bind(py), errors::of_start(py, fatal));
+                self.futures.fail(py, future.bind(py), interrupts::build_error(py, || errors::of_start(py, fatal)));
             }
         }
         self.end(py, fatal);
@@ -264,7 +266,7 @@ impl DriverHandle {
     /// Fails all pending calls except `close`, and stores why.
     fn fail_all(&self, py: Python<'_>, failure: Option<(Fatal, Option<PyErr>)>) {
         let failure = failure.map(|(reason, cause)| {
-            let error = errors::fatal_error(&reason, None);
+            let error = interrupts::build_error(py, || errors::fatal_error(&reason, None));
             error.set_cause(py, cause);
             (reason, error.into_value(py))
         });
@@ -295,7 +297,10 @@ impl DriverHandle {
                 error.set_cause(py, cause.as_ref().map(|cause| cause.clone_ref(py)));
                 error
             }
-            None => errors::closed_error((commitment != PendingOutcome::Unknown).then_some(false)),
+            None => {
+                let committed = (commitment != PendingOutcome::Unknown).then_some(false);
+                interrupts::build_error(py, || errors::closed_error(committed))
+            }
         };
         for (future, commitment) in futures {
             self.futures.fail(py, future.bind(py), error(commitment));
@@ -348,7 +353,8 @@ impl DriverHandle {
 
     fn reap_later(&self, this: &Bound<'_, Self>) -> PyResult<()> {
         let event_loop = self.futures.event_loop(this.py());
-        event_loop.call_method1("call_later", (JOIN_INTERVAL_S, this.getattr("_reap")?))?;
+        let reap = this.getattr("_reap")?;
+        interrupts::retry(this.py(), || event_loop.call_method1("call_later", (JOIN_INTERVAL_S, &reap)))?;
         Ok(())
     }
 }

@@ -85,7 +85,7 @@ pub fn node_record(dir: &Path) -> Option<NodeRecord> {
 
 /// In a simulated process: sends a request, and returns the future of `AdminClient.join` or `Machines.drain`.
 pub fn request(py: Python<'_>, call: ToolCall) -> PyResult<Bound<'_, PyAny>> {
-    let futures = Futures::new(&py.import("asyncio")?.call_method0("get_running_loop")?)?;
+    let futures = Futures::new(&py.import("asyncio")?.call_method0("get_running_loop")?, true)?;
     let future = futures.create(py)?;
     let waiter = (futures, future.clone().unbind());
     in_process(|it, owner| it.requests.insert(it.host.send_request(owner.machine, call), waiter));

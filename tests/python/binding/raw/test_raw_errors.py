@@ -284,17 +284,18 @@ def test_a_memory_storage_refuses_gaps_and_indexes_out_of_range() -> None:
     assert [one.term for one in storage.entries(3, 5)] == [1, 2]
 
 
-def test_ctrl_c_while_raft_rs_logs_is_not_lost() -> None:
+@pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit])
+def test_a_signal_while_raft_rs_logs_is_not_lost(error: type[BaseException]) -> None:
     class Interrupted(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
-            raise KeyboardInterrupt
+            raise error
 
     logger = logging.getLogger("aioraft.raw")
     handler = Interrupted()
     logger.addHandler(handler)
     logger.setLevel(logging.INFO)
     try:
-        with pytest.raises(KeyboardInterrupt):
+        with pytest.raises(error):
             node_with(raw.MemStorage(raw.ConfState(voters=[1])))
     finally:
         logger.removeHandler(handler)

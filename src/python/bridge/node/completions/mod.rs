@@ -37,19 +37,20 @@ pub use self::backlog::Backlog;
 use self::slice::Slice;
 use super::handle::DriverHandle;
 use crate::app_channel::{AppChannel, ApplicationAnswer, CallEnd, Completion, ReplayRequest, Request, Token, Work};
-use crate::bridge::asyncio::task_future::Resolver;
+use crate::bridge::asyncio::wakeups::Resolver;
 use crate::bridge::calls::fresh_entries::FreshEntries;
-use crate::bridge::convert::{errors, group_rows, lock_rows};
+use crate::bridge::convert::{group_rows, lock_rows};
 use crate::bridge::state_machine::query_caller::QueryCaller;
 use crate::bridge::state_machine::snapshot_reader::Restoring;
-use crate::bridge::state_machine::ApplyFailed;
+use crate::bridge::state_machine::{self, ApplyFailed};
+use crate::interrupts;
 
 /// The maximum number of answers about locks in one slice. After an outage thousands can come at once. The time limit
 /// is not enough for them: a task needs thirty times as long to handle an answer as the slice needs to deliver it.
 const ANSWERS_PER_SLICE: u32 = 64;
 
 /// Handles one slice of the driver's completions. Returns whether the loop's tasks must run before the next slice, and
-/// only errors that the event loop must raise, such as KeyboardInterrupt.
+/// only errors that the event loop must raise, such as KeyboardInterrupt. The caller provides an [`interrupts::scope`].
 pub fn run(this: &Bound<'_, DriverHandle>, length: Duration) -> PyResult<bool> {
     let handle = this.get();
     let Some(app_channel) = handle.app_channel.get() else { return Ok(false) };
@@ -69,7 +70,6 @@ pub fn run(this: &Bound<'_, DriverHandle>, length: Duration) -> PyResult<bool> {
         resolver: Resolver::default(),
         lock_answers: 0,
         client_answers: Vec::new(),
-        loop_error: None,
     }
     .run(this);
     handle.callbacks.is_dispatching.store(false, Ordering::Relaxed);
@@ -91,8 +91,6 @@ struct Dispatcher<'a> {
     lock_answers: u32,
     /// Results and answers for this node's clients.
     client_answers: Vec<ApplicationAnswer>,
-    /// An exception that the event loop must raise.
-    loop_error: Option<PyErr>,
 }
 
 impl Dispatcher<'_> {
@@ -125,17 +123,14 @@ impl Dispatcher<'_> {
         let must_flush_reads = state.read_outbox.after_dispatch(expects_more);
         drop(state);
         if must_flush_proposals || must_flush_reads {
-            self.handle.schedule_flush(this);
+            self.reported(py, self.handle.schedule_flush(this));
         }
         self.rearm(this, backlog, has_more_waiters)?;
         let elapsed_ns = self.slice.elapsed_ns();
         self.handle.state.lock().stats.record_dispatch(elapsed_ns);
 
         stopped?;
-        match self.loop_error {
-            Some(error) => Err(error),
-            None => Ok(self.ends_turn),
-        }
+        Ok(self.ends_turn)
     }
 
     /// Handles urgent completions, and then the backlog. New completions normally wait in the channel until the backlog
@@ -293,12 +288,15 @@ impl Dispatcher<'_> {
                 self.end_call(py, token, (group_rows::rows(groups), found));
             }
             Completion::GroupAdded { group, kind, name, is_here, is_leaving } => {
-                self.handle.groups.report_change(py, (group, Some(kind), Some(name), is_here, is_leaving));
+                let change = (group, Some(kind), Some(name), is_here, is_leaving);
+                self.handle.groups.report_change(py, change).map_err(group_change_error)?;
                 self.slice.read_clock();
             }
-            Completion::GroupRebuilt { group } => self.handle.groups.report_rebuilt(py, group),
+            Completion::GroupRebuilt { group } => {
+                self.handle.groups.report_rebuilt(py, group).map_err(group_change_error)?
+            }
             Completion::GroupRemoved { group } => {
-                self.handle.groups.report_change(py, (group, None, None, false, false))
+                self.handle.groups.report_change(py, (group, None, None, false, false)).map_err(group_change_error)?
             }
             Completion::Stopped { fatal } => self.handle.handle_stopped(py, fatal),
         }
@@ -313,19 +311,8 @@ impl Dispatcher<'_> {
     }
 
     /// Reports the error of something that fails only if memory is exhausted, or if a signal handler raises.
-    fn reported<T>(&mut self, py: Python<'_>, result: PyResult<T>) -> Option<T> {
-        result.map_err(|error| self.report_error(py, error)).ok()
-    }
-
-    /// Reports an error that no call has caused. KeyboardInterrupt and SystemExit end the slice, and the event loop
-    /// raises them. Any other error goes to `sys.unraisablehook`.
-    fn report_error(&mut self, py: Python<'_>, error: PyErr) {
-        if errors::stops_event_loop(py, &error) {
-            self.loop_error = Some(error);
-            self.slice.is_over = true;
-        } else {
-            error.write_unraisable(py, None);
-        }
+    fn reported<T>(&self, py: Python<'_>, result: PyResult<T>) -> Option<T> {
+        result.map_err(|error| interrupts::report(py, error, None)).ok()
     }
 
     /// Ends the slice, and lets the loop's tasks run before any further one.
@@ -335,17 +322,24 @@ impl Dispatcher<'_> {
     }
 }
 
+/// Stops the node because Python was interrupted while it followed a change of the groups. The change may be half done,
+/// and calls to a group without its replica would wait for ever.
+fn group_change_error(interrupt: PyErr) -> ApplyFailed {
+    let message = "a change of this node's groups was interrupted, so this node has stopped: start it again";
+    ApplyFailed { message: message.into(), cause: Some(interrupt), stop: None }
+}
+
 impl DriverHandle {
     /// Stops the node after its state machine has failed: every call fails, and the driver is asked to end.
     fn stop(&self, py: Python<'_>, backlog: &mut Backlog, failed: ApplyFailed) -> PyResult<()> {
         let cause = failed.cause;
         // `run` returns KeyboardInterrupt and SystemExit to the event loop, which raises them as from any other
         // callback.
-        let loop_error = cause.as_ref().filter(|it| errors::stops_event_loop(py, it)).map(|it| it.clone_ref(py));
+        let loop_error = cause.as_ref().filter(|it| interrupts::stops_event_loop(py, it)).map(|it| it.clone_ref(py));
         backlog.batch = None;
         if let Some(app_channel) = self.app_channel.get() {
             // Only the exception's type leaves the process: its text may quote a command.
-            let raised = || Some(format!("its code raised {}", cause.as_ref()?.get_type(py).name().ok()?));
+            let raised = || Some(format!("its code raised {}", state_machine::class_name(py, cause.as_ref()?)));
             // `failed.stop` is the record of where and why the application has stopped, which the node stores.
             let words = failed.stop.as_ref().map(|stop| stop.reason.clone()).or_else(raised);
             let reports = [

@@ -10,6 +10,7 @@ use crate::app_channel::{ReplayRequest, Request, Work};
 use crate::bridge::node::handle::DriverHandle;
 use crate::bridge::state_machine::snapshot_reader::Restoring;
 use crate::bridge::state_machine::ApplyFailed;
+use crate::interrupts;
 
 impl Dispatcher<'_> {
     /// Takes a snapshot before the state machine applies another entry (rules C2, C3).
@@ -27,12 +28,13 @@ impl Dispatcher<'_> {
         capture.append_extra_meta(self.app_channel.results.encode_for_snapshot());
         capture.append_extra_meta(self.handle.state_machine.versions.encode_for_snapshot(capture.index()));
         let apply_guard = self.enter_apply(Work::Snapshot);
-        let taken = self.handle.state_machine.capture(this.as_any(), capture);
+        let taken = self.handle.state_machine.capture(this.as_any(), Arc::clone(&capture));
         drop(apply_guard);
         // This is only an exception such as KeyboardInterrupt. An ordinary failure was reported through `capture`.
         if let Err(error) = taken {
-            self.loop_error = Some(error);
-            self.slice.is_over = true;
+            // Python may not have failed the capture yet, and the exception's traceback keeps it from being dropped.
+            capture.fail("the snapshot was interrupted");
+            interrupts::report(this.py(), error, None);
         }
         self.slice.read_clock();
         Ok(())
@@ -57,7 +59,7 @@ impl Dispatcher<'_> {
         if let Some(thread) = rest.awaited(py) {
             self.slice.is_over = true;
             let resumes =
-                this.getattr("_resume").and_then(|resume| thread.call_method1("add_done_callback", (resume,)));
+                interrupts::retry(py, || thread.call_method1("add_done_callback", (this.getattr("_resume")?,)));
             self.reported(py, resumes);
         }
         if !is_restored {

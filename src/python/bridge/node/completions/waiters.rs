@@ -9,7 +9,7 @@ use pyo3::IntoPyObjectExt;
 
 use super::Dispatcher;
 use crate::app_channel::{Failure, Leadership};
-use crate::bridge::asyncio::task_future::Resolver;
+use crate::bridge::asyncio::wakeups::Resolver;
 use crate::bridge::calls::stats::CallOutcome;
 use crate::bridge::convert::errors;
 use crate::bridge::node::claims;
@@ -17,6 +17,7 @@ use crate::bridge::node::handle::DriverHandle;
 use crate::bridge::node::lifecycle::Phase;
 use crate::bridge::node::state::{CursorResult, CursorWaiter};
 use crate::bridge::process::clock::now_ns;
+use crate::interrupts;
 
 /// The maximum number of calls of `DriverHandle.wait_capacity` that one slice resolves. They wait until more proposals
 /// may be pending.
@@ -42,7 +43,7 @@ impl Dispatcher<'_> {
         let has_more = self.resolve_cursor_waiters(py, applied);
         self.handle.resume_captures(py);
         let has_more = self.resolve_capacity_waiters(py) || has_more;
-        self.handle.logs.refresh_levels(py);
+        self.reported(py, self.handle.logs.refresh_levels(py));
         self.handle.logs.emit(py, RECORDS_PER_SLICE);
         has_more || !self.handle.logs.queue.is_empty()
     }
@@ -83,7 +84,8 @@ impl Dispatcher<'_> {
         };
         for waiter in expired {
             let reason = "this node has not applied everything up to the read index";
-            let error = errors::of_read(Failure::TimedOutUnsent { reason: reason.into() });
+            let error =
+                interrupts::build_error(py, || errors::of_read(Failure::TimedOutUnsent { reason: reason.into() }));
             self.handle.futures.fail(py, waiter.future.bind(py), error);
         }
         false
@@ -101,7 +103,11 @@ impl Dispatcher<'_> {
             drop(state);
             self.resolved_count += refused.len();
             for future in refused {
-                self.handle.futures.fail(py, future.bind(py), errors::closed_error(Some(false)));
+                self.handle.futures.fail(
+                    py,
+                    future.bind(py),
+                    interrupts::build_error(py, || errors::closed_error(Some(false))),
+                );
             }
             return false;
         }

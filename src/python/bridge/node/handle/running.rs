@@ -22,6 +22,7 @@ use crate::driver::client;
 use crate::driver::thread::{SpawnError, Spawned};
 use crate::exit::PythonCall;
 use crate::hints::{FutureOf, Nothing};
+use crate::interrupts;
 
 #[pymethods]
 impl DriverHandle {
@@ -34,12 +35,12 @@ impl DriverHandle {
         let this = slf.get();
         this.check_loop(py)?;
         let future = this.futures.create(py)?;
+        this.logs.refresh_levels(py)?;
         let options = this.state.lock().lifecycle.options.take();
         let Some(options) = options else {
             this.check_running(py)?;
             return Err(RaftError::new_err("the node has been started already: start it once"));
         };
-        this.logs.refresh_levels(py);
         // From now on the event loop calls `_dispatch` whenever the driver has completions.
         this.watch(slf)?;
         if let Some((host, number)) = &this.host {
@@ -48,9 +49,11 @@ impl DriverHandle {
         let spawned = match start_driver(options, Box::new(LoopWakerHandle(Arc::clone(&this.waker)))) {
             Ok(spawned) => spawned,
             Err(error) => {
-                this.unwatch(py);
-                this.state.lock().lifecycle.set_phase(Phase::Stopped);
-                return Err(errors::of_start(py, &Fatal::new(error.to_string())));
+                return interrupts::scope(|| {
+                    this.unwatch(py);
+                    this.state.lock().lifecycle.set_phase(Phase::Stopped);
+                    Err(errors::of_start(py, &Fatal::new(error.to_string())))
+                });
             }
         };
         // The driver watches the application from its first progress on (rule H4).
@@ -119,13 +122,15 @@ impl DriverHandle {
         let has_leadership_changed =
             state.leadership.resign(this.app_channel.get().map_or(0, |app_channel| app_channel.cursor.applied()));
         drop(state);
-        if has_leadership_changed {
-            this.resolve_leadership_waiters(py);
-        }
-        if must_request_close {
-            this.request_close(drain);
-        }
-        Ok(future.into())
+        interrupts::scope(|| {
+            if has_leadership_changed {
+                this.resolve_leadership_waiters(py);
+            }
+            if must_request_close {
+                this.request_close(drain);
+            }
+            Ok(future.into())
+        })
     }
 
     /// Why the node accepts no more calls: a `FatalError` if it stopped by itself, a `NodeClosedError` if it was
@@ -139,7 +144,10 @@ impl DriverHandle {
         }
         let is_closed = state.lifecycle.phase() == Phase::Stopped;
         drop(state);
-        Ok(is_closed.then(|| refusal_error(Refusal::Closed).into_value(py)))
+        if !is_closed {
+            return Ok(None);
+        }
+        interrupts::scope(|| Ok(Some(interrupts::build_error(py, || refusal_error(Refusal::Closed)).into_value(py))))
     }
 
     /// Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
@@ -150,11 +158,13 @@ impl DriverHandle {
         handle.check_owner()?;
         // `share` chooses how long this slice of work may block the event loop.
         let length = handle.state.lock().share.begin(now_ns());
-        let main_log = completions::run(slf, length);
-        let other_groups = groups::dispatch(slf, length);
-        handle.end_slice();
-        // Join the driver's thread even after an error, because this may be the event loop's last call of `_dispatch`.
-        main_log.and(other_groups).and(Self::reap_if_stopped(slf))
+        interrupts::scope(|| {
+            let main_log = completions::run(slf, length);
+            let other_groups = groups::dispatch(slf, length);
+            handle.end_slice();
+            // Join the driver's thread even after an error, because this may be the loop's last call of `_dispatch`.
+            main_log.and(other_groups).and(Self::reap_if_stopped(slf))
+        })
     }
 
     /// For nodes: entries wait from now on (rule C10), because a thread applies `slow_write`. Without one, the database
@@ -197,7 +207,7 @@ impl DriverHandle {
     fn _reap(slf: &Bound<'_, Self>) -> PyResult<()> {
         let _call = PythonCall::begin();
         slf.get().check_owner()?;
-        Self::reap(slf)
+        interrupts::scope(|| Self::reap(slf))
     }
 }
 

@@ -7,10 +7,12 @@ use pyo3::prelude::*;
 
 use super::DriverHandle;
 use crate::app_channel::{AppChannel, Proposal, Request, Token};
+use crate::bridge::asyncio::wakeups::Wakeups;
 use crate::bridge::calls::outbox::OutboxAction;
 use crate::bridge::calls::pending::{Call, Waiter};
-use crate::exit::PythonCall;
 use crate::hints::FutureOf;
+use crate::interrupts;
+use crate::once::intern;
 
 #[pymethods]
 impl DriverHandle {
@@ -43,20 +45,25 @@ impl DriverHandle {
     }
 
     /// Sends a proposal together with those of other tasks.
-    pub(crate) fn send_in_batch(slf: &Bound<'_, Self>, app_channel: &AppChannel, proposal: Proposal) {
+    pub(crate) fn send_in_batch(slf: &Bound<'_, Self>, app_channel: &AppChannel, proposal: Proposal) -> PyResult<()> {
         let action = slf.get().state.lock().outbox.put(proposal);
-        Self::run_outbox_action(slf, app_channel, action);
+        Self::run_outbox_action(slf, app_channel, action)
     }
 
     /// Does what the outbox of proposals has asked for. The state must not be locked.
     #[inline]
-    pub(super) fn run_outbox_action(slf: &Bound<'_, Self>, app_channel: &AppChannel, action: OutboxAction<Proposal>) {
+    pub(super) fn run_outbox_action(
+        slf: &Bound<'_, Self>,
+        app_channel: &AppChannel,
+        action: OutboxAction<Proposal>,
+    ) -> PyResult<()> {
         match action {
             OutboxAction::Wait => (),
-            OutboxAction::Schedule => slf.get().schedule_flush(slf),
+            OutboxAction::Schedule => slf.get().schedule_flush(slf)?,
             OutboxAction::Send(proposal) => app_channel.inbox.propose(proposal),
             OutboxAction::SendAll(proposals) => app_channel.inbox.propose_many(proposals),
         }
+        Ok(())
     }
 
     /// Sends a read together with those of other tasks, and returns its `TaskFuture` and its token.
@@ -75,7 +82,7 @@ impl DriverHandle {
         };
         match next {
             OutboxAction::Wait => (),
-            OutboxAction::Schedule => this.schedule_flush(slf),
+            OutboxAction::Schedule => this.schedule_flush(slf)?,
             OutboxAction::Send(read) => app_channel.inbox.request(read),
             OutboxAction::SendAll(reads) => app_channel.inbox.request_many(reads),
         }
@@ -83,15 +90,16 @@ impl DriverHandle {
     }
 
     /// Makes the loop call `_flush` after all callbacks that are ready now. If that cannot be scheduled, it flushes at
-    /// once, so that no call is left in an outbox.
-    pub(crate) fn schedule_flush(&self, this: &Bound<'_, Self>) {
-        // The interpreter's exit waits for this guard, because ending a thread inside Rust would abort the process.
-        let _call = PythonCall::begin();
-        let event_loop = self.futures.event_loop(this.py());
-        let scheduled = this.getattr("_flush").and_then(|flush| event_loop.call_method1("call_soon", (flush,)));
-        if scheduled.is_err() {
-            self.flush();
-        }
+    /// once, so that no call is left in an outbox. Returns only KeyboardInterrupt and SystemExit.
+    pub(crate) fn schedule_flush(&self, this: &Bound<'_, Self>) -> PyResult<()> {
+        let py = this.py();
+        interrupts::scope(|| {
+            let flush = this.getattr(intern!(py, "_flush"));
+            if flush.and_then(|flush| Wakeups::call_soon(self.futures.wakeups(py), flush.unbind())).is_err() {
+                self.flush();
+            }
+            Ok(())
+        })
     }
 
     /// Sends the driver all that both outboxes have collected.

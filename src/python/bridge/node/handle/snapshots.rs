@@ -12,6 +12,7 @@ use crate::bridge::convert::errors::{self, SnapshotError};
 use crate::bridge::node::lifecycle::Phase;
 use crate::bridge::state_machine::snapshot_writer::Capture;
 use crate::hints::{FutureOf, Nothing};
+use crate::interrupts;
 
 #[pymethods]
 impl DriverHandle {
@@ -99,9 +100,12 @@ impl DriverHandle {
         // Add the waiter before calling `wake_on_capacity`, which may wake the loop immediately.
         self.state.lock().capture_space_waiters.push((capture.clone_ref(py), future.clone().unbind()));
         // False means that there is space already, so no wake-up will come.
-        if !capture.get().inner.wake_on_capacity(handle) {
-            self.resume_captures(py);
+        if capture.get().inner.wake_on_capacity(handle) {
+            return Ok(future.into());
         }
-        Ok(future.into())
+        interrupts::scope(|| {
+            self.resume_captures(py);
+            Ok(future.into())
+        })
     }
 }

@@ -5,6 +5,7 @@ use pyo3::types::{PyBytes, PyInt, PyString};
 
 use super::digest::{with_digits, RowNumber};
 use super::packed::Packed;
+use crate::interrupts;
 
 // The first byte of a number, by its range. No UTF-8 begins with one of these.
 const BELOW_I64: u8 = 0xFD;
@@ -30,6 +31,7 @@ impl Key {
         object.hash()?;
         match object.py().get_type::<PyInt>().call1((object,)) {
             Ok(number) if object.eq(&number)? => Self::of_int(number.cast()?).map(Some),
+            Err(error) if interrupts::stops_event_loop(object.py(), &error) => Err(error),
             _ => Ok(None),
         }
     }
