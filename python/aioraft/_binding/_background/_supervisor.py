@@ -16,7 +16,8 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
-from typing import Any, Final
+from types import FrameType
+from typing import Any, Final, cast
 
 from .._config import Duration, as_seconds
 from .._errors import ConfigError, describe_type, safe_repr
@@ -299,4 +300,13 @@ def _ends_the_process(error: BaseException) -> bool:
         return isinstance(error, KeyboardInterrupt | GeneratorExit)
     installed = [signal.getsignal(number) for number in signal.valid_signals()]
     codes = {getattr(getattr(handler, "func", handler), "__code__", None) for handler in installed}
-    return any(frame.f_code in codes for frame, _ in traceback.walk_tb(error.__traceback__))
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    return any(frame.f_code in codes or _got_a_frame(frame) for frame in frames)
+
+
+def _got_a_frame(call: FrameType) -> bool:
+    """Whether a call has a frame among its arguments. So does a signal handler that has uninstalled itself."""
+    names, rest_name, _, values = inspect.getargvalues(call)
+    rest = values.get(rest_name or "")
+    arguments = [*map(values.get, names), *(cast("tuple[object, ...]", rest) if type(rest) is tuple else ())]
+    return any(isinstance(argument, FrameType) for argument in arguments)

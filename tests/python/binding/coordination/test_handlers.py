@@ -279,9 +279,22 @@ async def test_an_edited_schedule_fires_no_past_ticks(before, after, missed):
         assert new
 
 
+def exit_once(number, frame):
+    signal.signal(number, signal.SIG_DFL)
+    sys.exit()
+
+
+def exit_without_arguments(number, frame):
+    del number, frame
+    sys.exit()
+
+
 @pytest.mark.skipif(sys.platform == "win32", reason="needs SIGUSR1")
-async def test_the_exit_of_a_signal_handler_is_no_failure_of_the_code_that_it_interrupts():
-    before = signal.signal(signal.SIGUSR1, lambda *_: sys.exit())
+@pytest.mark.parametrize(
+    "on_signal", [lambda *_: sys.exit(), exit_once, lambda *_: exit_once(signal.SIGUSR1, None), exit_without_arguments]
+)
+async def test_the_exit_of_a_signal_handler_is_no_failure_of_the_code_that_it_interrupts(on_signal):
+    before = signal.signal(signal.SIGUSR1, on_signal)
     try:
         with pytest.raises(SystemExit) as raised:
             signal.raise_signal(signal.SIGUSR1)
