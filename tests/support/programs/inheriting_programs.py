@@ -207,6 +207,24 @@ def a_daemon_gets_an_error_at_its_first_call(folder):
         node.close()
 
 
+def a_daemon_gets_the_reason_too_if_its_parent_was_still_running(folder):
+    def in_child():
+        node.start()
+        turns.wait()
+        turns.wait()
+        with pytest.raises(aioraft.ProposalTimeoutError, match=REFUSAL):
+            insert(db, timeout=1)
+
+    node, db = service(folder)
+    turns = forking.Barrier(2)
+    (child := forking.Process(target=in_child, daemon=True)).start()
+    turns.wait()
+    node.close()
+    turns.wait()
+    child.join()
+    assert child.exitcode == 0
+
+
 def a_connection_of_the_application_counts_until_the_child_closes_it(folder):
     def in_child():
         with pytest.raises(aioraft.ConfigError, match=REFUSAL):

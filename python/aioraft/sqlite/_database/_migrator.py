@@ -164,7 +164,9 @@ class Migrator:
         """
         if not task.done():
             what = "the check of the migrations" if self._running is None else f"migration {self._running.name!r}"
-            cause = "it continues" if self._node.status().leader else "there is no leader"
+            cause = "it continues"
+            if not self._node.status().leader:
+                cause = f"there is no leader{self._node._log.id.home.describe_node_failure()}"
             if self._node._log.route.is_open and (obstacle := self._member_obstacle()) is not None:
                 what = "the migrations"
                 cause = obstacle
