@@ -60,7 +60,17 @@ class StateFolder:
         except Exception as error:
             _log.exception("close_folder() raised %s", exception_for_log(error))
         finally:
-            self.release()
+            self.release_now()
+
+    def release_now(self) -> None:
+        """Unlock or delete the folder.
+
+        A call of the finalizer itself does nothing once `weakref` has run its `atexit` handler. `aioraft.sync` closes
+        its nodes in such a handler too, and the next worker must not have to wait for the end of this process.
+        """
+        if (pending := self.release.detach()) is not None:
+            _, function, args, _ = pending
+            function(*args)
 
     def abandon(self) -> None:
         """In a forked child: leave the folder to the parent. Nothing closes its files here, even at exit (rule D10)."""
@@ -124,7 +134,7 @@ def _open(machine: StateMachine[Any], path: pathlib.Path, release: weakref.final
     try:
         machine.open_folder(path)
     except BaseException as error:
-        release()
+        folder.release_now()
         if isinstance(error, RaftError) or not isinstance(error, Exception):
             raise
         raise FatalError(f"open_folder raised {exception_for_log(error)} for {path}: see the cause") from error

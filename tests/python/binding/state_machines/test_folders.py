@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import weakref
 
 import pytest
 
@@ -49,6 +50,18 @@ async def test_a_second_node_on_the_directory_does_not_touch_the_folder(tmp_path
         with pytest.raises(aioraft.ConfigError, match="in use by another node"):
             await lone_node(second := Ledger(), tmp_path).start()
         assert not vars(second)
+
+
+@pytest.mark.asyncio
+async def test_a_node_that_closes_at_exit_gives_the_folder_up(tmp_path, monkeypatch):
+    monkeypatch.setattr(weakref.finalize, "_shutdown", True)  # as after the `atexit` handler of `weakref`
+    async with lone_node(Ledger(), tmp_path) as node:
+        await node.propose(b"5")
+    async with lone_node(Ledger(), tmp_path) as next_node:
+        assert await next_node.propose(b"1") == 6
+    async with lone_node(in_memory := Ledger(), None):
+        assert in_memory.folder.exists()
+    assert not in_memory.folder.exists()
 
 
 @pytest.mark.asyncio
