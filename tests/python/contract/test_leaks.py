@@ -136,6 +136,9 @@ def cheap_collections():
 
 
 def allocated_blocks():
+    # Unlike asyncio's loop, the simulated one can keep any number of cancelled timers until they are due.
+    timers = asyncio.get_running_loop()._timers
+    timers[:] = sorted(timer for timer in timers if not timer[-1].cancelled())
     gc.collect()
     return sys.getallocatedblocks()
 
