@@ -14,6 +14,7 @@ from aioraft.sqlite import MigrationError, connect
 from aioraft.testing._world._faults import network_partition
 from tests.support.counting_services import SERVICES, WITHOUT_MACHINE, InMemory, Service
 from tests.support.neighbors import Program, hit, lock, play, start, stop
+from tests.support.waiting import until
 
 BARE, OBJECTS = WITHOUT_MACHINE.values()
 DATABASE, MEMORY = SERVICES["Database"], SERVICES["memory"]
@@ -290,6 +291,9 @@ def test_both_builds_restore_each_others_snapshots_until_the_first_command(kind,
             await leader.call(lock)
             await leader.call(lambda node: node.snapshot())
         await deploy(machine, build)
+        # The worker may have got its lock through another node, while its own was still behind.
+        await until(lambda: machine.node.metrics().snapshots.installed > 0, "the snapshot is installed")
+        await machine.call(lock)
         assert machine.node.metrics().snapshots.installed == 1
 
     async def script(machines):
