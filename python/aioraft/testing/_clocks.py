@@ -6,11 +6,14 @@ import contextlib
 import datetime
 import functools
 import gc
+import sys
 import threading
 import time
+import uuid
 from collections.abc import Callable, Generator, Iterable
 from types import BuiltinFunctionType
 from typing import Any, Final, Protocol, cast
+from unittest import mock
 
 from .._binding._runtime._freezegun import unfrozen
 from ._builtin_patches import redirected, with_attributes
@@ -26,6 +29,16 @@ REAL_FUNCTIONS: Final = {
     )
     if hasattr(time, name)  # Windows has no `clock_gettime`
 }
+_TODAY_BYPASSES_TIME: Final = sys.version_info >= (3, 15)
+"""Whether `date.today` reads the system's clock itself. In earlier versions and subclasses, it calls `time.time`."""
+
+_INITIAL_UUID_STATE: Final = {
+    "_last_timestamp": None,
+    "_last_timestamp_v6": None,
+    "_last_timestamp_v7": None,
+    "_last_counter_v7": 0,
+}
+"""The variables with which `uuid` keeps its timestamps from going backwards. All but the first came in Python 3.14."""
 
 
 class Readable(Protocol):
@@ -53,9 +66,9 @@ class Clock:
 class Clocks:
     """Lets the code of a state machine read a node's clock instead of this machine's.
 
-    This replaces `datetime.now`, `utcnow` and the functions in the module `time`. In the modules that define the state
-    machine and its bases, it also replaces functions of `time` that were imported by name. Other threads still read
-    this machine's clock.
+    This replaces `datetime.now`, `utcnow`, `date.today` and the functions in the module `time`. In the modules that
+    define the state machine and its bases, it also replaces functions of `time` that were imported by name. Other
+    threads still read this machine's clock.
     """
 
     def __init__(self) -> None:
@@ -97,6 +110,9 @@ class Clocks:
         methods: dict[str, object] = {name: classmethod(it) for name, it in self._datetime_substitutes(kind).items()}
         try:
             with with_attributes(kind, methods), contextlib.ExitStack() as stack:
+                if _TODAY_BYPASSES_TIME:
+                    stack.enter_context(_today_from_time())
+                stack.enter_context(_separate_uuid_state())
                 yield stack
         finally:
             self.current = None
@@ -126,7 +142,7 @@ class Clocks:
         return self._clock_substitute(real, name)
 
     def _datetime_substitutes(self, base: type) -> dict[str, Callable[..., Any]]:
-        """Return substitutes for the methods of `datetime`. `today` needs none, because it calls `time.time`."""
+        """Return substitutes for the methods of `datetime`. Its `today` needs none, because it calls `time.time`."""
         real_now, real_utcnow = (vars(base)[name] for name in ("now", "utcnow"))
 
         def now(kind: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
@@ -164,6 +180,34 @@ class Clocks:
             return real(*arguments) if seconds is None else real(*arguments, REAL_FUNCTIONS["localtime"](seconds))
 
         return convert
+
+
+@contextlib.contextmanager
+def _today_from_time() -> Generator[None, None, None]:
+    """Let `date.today` call `time.time`, also where it is stored, as in `default_factory=date.today`."""
+    date = unfrozen(datetime, "date")
+
+    def today(kind: type[datetime.date]) -> datetime.date:
+        return kind.fromtimestamp(time.time())
+
+    held = [it for it in gc.get_referrers(date) if type(it) is BuiltinFunctionType and it.__name__ == "today"]
+    with with_attributes(date, {"today": classmethod(today)}), contextlib.ExitStack() as stack:
+        for method in held:
+            stack.enter_context(redirected(method, lambda _: date.today))
+        yield
+
+
+@contextlib.contextmanager
+def _separate_uuid_state() -> Generator[None, None, None]:
+    """Keep the timestamps of `uuid7` and its like from passing between a simulation and the code around it.
+
+    After a later reading of any clock, they would count on from that reading, and ignore the current clock.
+    """
+    with contextlib.ExitStack() as stack:
+        for name, value in _INITIAL_UUID_STATE.items():
+            if hasattr(uuid, name):
+                stack.enter_context(mock.patch.object(uuid, name, value))
+        yield
 
 
 def held_datetime_methods() -> list[BuiltinFunctionType]:

@@ -11,6 +11,7 @@ import random
 import signal
 import threading
 import time
+import uuid
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC
 from datetime import datetime as imported_by_name
@@ -244,6 +245,18 @@ def test_a_machine_with_an_equality_of_its_own_is_compared_by_it() -> None:
     assert (run(Pickled).snapshots or 0) > 1
 
 
+@pytest.mark.skipif(not hasattr(uuid, "uuid7"), reason="uuid7 came in Python 3.14")
+def test_the_clocks_of_replicas_do_not_affect_later_uuids() -> None:
+    class Tracing(Stock):
+        def apply(self, entry: aioraft.Entry) -> Any:
+            trace_ids.append(uuid.uuid7())
+            return super().apply(entry)
+
+    trace_ids: list[uuid.UUID] = []
+    run(Tracing)
+    assert uuid.uuid7().time <= time.time_ns() // 1_000_000 < max(trace_ids).time
+
+
 # Faulty state machines are found
 
 
@@ -362,6 +375,18 @@ def test_results_that_depend_on_the_replica_are_found(machine: type[Stock]) -> N
     assert f"Entry(index={error.entry.index}, " in str(error)
     assert f"seed {error.seed}" in str(error)
     assert "on node " in str(error)
+
+
+def test_a_stored_reference_to_today_reads_the_replicas_clock() -> None:
+    @dataclasses.dataclass
+    class Delivery:
+        day: datetime.date = dataclasses.field(default_factory=datetime.date.today)
+
+    class Delivering(Stock):
+        def apply(self, entry: aioraft.Entry) -> Any:
+            return super().apply(entry), Delivery().day.isoformat()
+
+    assert failure(Delivering).check == "apply is deterministic"
 
 
 def test_a_state_that_depends_on_the_replica_is_found_by_its_snapshot() -> None:

@@ -318,6 +318,7 @@ def test_functions_that_are_kept_follow_each_world_and_are_real_afterwards(defin
     def module():
         class Order(pydantic.BaseModel):
             at: datetime.datetime = pydantic.Field(default_factory=datetime.datetime.now)
+            day: datetime.date = pydantic.Field(default_factory=datetime.date.today)
             seconds: float = pydantic.Field(default_factory=time.time)
             token: bytes = pydantic.Field(default_factory=functools.partial(os.urandom, 16))
 
@@ -326,6 +327,7 @@ def test_functions_that_are_kept_follow_each_world_and_are_real_afterwards(defin
     make_order, sleep, look_up = define(module)
     order, now = inside_a_world(lambda: (make_order(), (datetime.datetime.now(), time.time())))
     assert (order.at, order.seconds) == now
+    assert order.day == order.at.date() == inside_a_world(lambda: datetime.date.today())
     assert order == inside_a_world(make_order)
     with pytest.raises(SimulationError, match=r"calls time\.sleep"):
         inside_a_world(lambda: sleep(0))
@@ -333,7 +335,18 @@ def test_functions_that_are_kept_follow_each_world_and_are_real_afterwards(defin
     sleep(0)
     assert look_up("127.0.0.1", 0, flags=socket.AI_NUMERICHOST)
     assert make_order().at.year > order.at.year
+    assert make_order().day.year > order.day.year
     assert make_order().seconds > order.seconds + 86400
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not hasattr(uuid, "uuid7"), reason="uuid7 came in Python 3.14")
+def test_uuid7_follows_the_clock_and_the_seed_of_a_world():
+    before = uuid.uuid7()
+    inside, now_ns = inside_a_world(lambda: (uuid.uuid7(), time.time_ns()))
+    assert inside.time == now_ns // 1_000_000
+    assert inside == inside_a_world(uuid.uuid7)
+    assert uuid.uuid7() > before
 
 
 @pytest.mark.slow
