@@ -11,6 +11,8 @@ import inspect
 from collections.abc import Callable
 from typing import Any, TypeGuard
 
+from ._codec._type_hints import signature_of
+
 _MISSING = object()
 
 
@@ -72,7 +74,7 @@ def takes_arguments(function: Any, count: int) -> bool:
     """Whether `function` can be called with this many arguments."""
     try:
         with contextlib.suppress(ValueError):  # some builtin functions have no signature
-            inspect.signature(function, follow_wrapped=False).bind(*range(count))
+            signature_of(function, follow_wrapped=False).bind(*range(count))
     except TypeError:
         return False
     return True

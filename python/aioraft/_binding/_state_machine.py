@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeAl
 
 from .._core import Entry
 from . import _local_faults
+from ._codec._type_hints import signature_of
 from ._embedded_database import EmbeddedDatabase
 from ._errors import ConfigError, FatalError, exception_for_log, safe_repr
 from ._hook_detection import DefaultMethod, find_hook, is_async, is_deferred_work, is_overridden, takes_arguments
@@ -378,7 +379,7 @@ def call_upgrade(machine: StateMachine[Any], entry: Entry) -> object:
 
 def _takes_entry(upgrade: Callable[..., object]) -> bool:
     """Whether an `upgrade` method has the optional parameter `entry`."""
-    return "entry" in inspect.signature(upgrade).parameters
+    return "entry" in signature_of(upgrade).parameters
 
 
 def _check_upgrade(machine: StateMachine[Any]) -> None:
@@ -387,7 +388,7 @@ def _check_upgrade(machine: StateMachine[Any]) -> None:
     if machine._aioraft_version == 1 or (upgrade := getattr(machine, "upgrade", None)) is None:
         return
     try:
-        inspect.signature(upgrade).bind(2, **({"entry": None} if _takes_entry(upgrade) else {}))
+        signature_of(upgrade).bind(2, **({"entry": None} if _takes_entry(upgrade) else {}))
     except (TypeError, ValueError) as error:
         raise ConfigError(
             "state_machine.upgrade must be a method upgrade(self, version), or upgrade(self, version, entry)"

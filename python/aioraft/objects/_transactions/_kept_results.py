@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from ..._binding._codec._type_hints import hints_of
+from ..._binding._codec._type_hints import annotations_of, hints_of
 from ..._binding._codec._values import writer
 from ..._binding._errors import ConfigError
 from .._evolution._convert._stored_results import PackedSchema, packed_schema_of, result_decoder
@@ -41,7 +41,7 @@ def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes
     """Return the codec for the declared type of a function's result, or else for builtin types."""
     function = getattr(function, "func", function)  # of a `functools.partial`
     try:
-        hint = function.__annotations__["return"]
+        hint = annotations_of(function)["return"]
         # The other annotations may name what is imported only for type checkers.
         if isinstance(hint, str):
             module = inspect.unwrap(function).__module__

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import functools
-import inspect
 from collections.abc import Callable
 from typing import Any
 
+from ..._binding._codec._type_hints import signature_of
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout
 from ..._binding._usage_warnings import warn_of_usage
 
@@ -35,7 +35,7 @@ def _lacks(function: Any, count: int, name: str) -> bool:
         if name not in names:  # the usual case, without the cost of a signature
             return False
     try:
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         return name in signature.parameters and name not in signature.bind_partial(*range(count)).arguments
-    except (TypeError, ValueError, NameError):  # it has no signature, or its call will say what is wrong
+    except (TypeError, ValueError):  # it has no signature, or its call will say what is wrong
         return False
