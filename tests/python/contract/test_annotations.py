@@ -8,7 +8,7 @@ import types
 import pytest
 
 import aioraft
-from aioraft.objects import Counter, Queue
+from aioraft.objects import Counter, Dict, Queue
 from aioraft.testing import Cluster
 from tests.support.beside import beside
 
@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 with_deferred_annotations = pytest.mark.skipif(
     sys.version_info < (3, 14), reason="older Pythons evaluate annotations at once"
 )
+with_type_statements = pytest.mark.skipif(sys.version_info < (3, 12), reason="this syntax came in Python 3.12")
 
 IMPORTS_FOR_TYPE_CHECKERS = """
 import datetime
@@ -44,6 +45,35 @@ async def handle(item: Item) -> None:
 async def book(transaction: Transaction, key: str = "") -> datetime.date:
     await transaction.on(bookings).add()
     return datetime.date(2030, 1, 1)
+"""
+
+GENERIC_CLASSES = """
+from __future__ import annotations
+
+import aioraft
+
+class Echo[T](aioraft.Replicated):
+    @aioraft.command
+    def one(self, item: T) -> T:
+        return item
+
+class ListEcho[T](Echo[list[T]]):
+    @aioraft.command
+    def pair[U](self, first: T, *, second: U) -> tuple[T, U]:
+        return first, second
+"""
+
+ALIASES = """
+import dataclasses
+
+type Json = int | list[Json]
+type Items = list[Item]
+type Pair[T] = tuple[T, T]
+type Children = list[Tree]
+
+@dataclasses.dataclass
+class Tree:
+    children: Children
 """
 
 
@@ -94,3 +124,30 @@ async def test_a_misplaced_option_is_reported_although_a_parameters_class_is_not
         application.bookings = node.objects["bookings"]
         with pytest.warns(aioraft.UsageWarning, match="key="):
             await node.transact(application.book, key="seat")
+
+
+@with_type_statements
+async def test_annotations_that_are_strings_may_name_the_type_parameters_of_their_class(load):
+    day = datetime.date(2030, 1, 1)
+    async with Cluster(1, objects={"echo": load(GENERIC_CLASSES).ListEcho[datetime.date]()}) as cluster:
+        echo = cluster.nodes[0].objects["echo"]
+        assert await echo.one([day]) == [day]
+        assert await echo.pair(day, second=2) == (day, 2)
+
+
+@with_type_statements
+@pytest.mark.parametrize(("alias", "word"), [("Json", "contains itself"), ("Items", "TYPE_CHECKING")])
+async def test_an_alias_that_cannot_be_encoded_is_a_config_error(load, alias, word):
+    with pytest.raises(aioraft.ConfigError, match=f"{alias}.*{word}"):
+        async with Cluster(1, objects={"values": Dict[getattr(load(ALIASES), alias)]()}):
+            pass
+
+
+@with_type_statements
+async def test_an_alias_may_be_nested_and_may_contain_itself_through_a_record(load):
+    aliases = load(ALIASES)
+    leaves = ([aliases.Tree([aliases.Tree([])])], [])
+    async with Cluster(1, objects={"trees": Dict[aliases.Pair[aliases.Pair[aliases.Children]]]()}) as cluster:
+        trees = cluster.nodes[0].objects["trees"]
+        await trees.put("oak", (leaves, leaves))
+        assert await trees.get("oak") == (leaves, leaves)

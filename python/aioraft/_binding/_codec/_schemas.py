@@ -28,7 +28,7 @@ from typing import Annotated, Any, Final, Literal, NewType, TypeAlias, TypeVar, 
 from .._errors import ConfigError
 from .._runtime._freezegun import unfrozen
 from ._scalars import Scalar, literal_of, scalar_of, without_enum
-from ._type_hints import Field, Style, fields_of, fill_in, hook_of, label_of, msgspec, style_of
+from ._type_hints import Field, Style, fields_of, fill_in, hook_of, label_of, msgspec, style_of, value_of_alias
 
 Migrations: TypeAlias = Mapping[int, Callable[[Any], Any]]
 """The migrations of a type, by the version that each returns."""
@@ -341,6 +341,8 @@ class _SchemaBuilder:
 
     def __init__(self) -> None:
         self._records: list[Schema] = []
+        self._open_aliases: list[tuple[Any, int]] = []
+        """The aliases of `type` statements that are being read, each with the number of records met before it."""
 
     def read(self, hint: Any) -> Schema:
         """Return the schema of an annotation, by its form: an alias, a union, a literal, a scalar, a container or a
@@ -357,7 +359,7 @@ class _SchemaBuilder:
         if type(origin).__name__ == "TypeAliasType":  # made by the statement `type`
             if (origin.__module__, origin.__name__) == ("pydantic.types", "JsonValue"):
                 return Schema("Any", is_foreign=True, validated_as=hint)
-            return self.read(fill_in(origin.__value__, dict(zip(origin.__type_params__, arguments, strict=False))))
+            return self._read_type_statement(hint, origin, arguments)
         if isinstance(hint, TypeVar):
             # An unbound type parameter stands for its bound, or else for any type.
             return self.read(fill_in(hint, {}))
@@ -373,6 +375,22 @@ class _SchemaBuilder:
         if origin in _CONTAINERS:
             return self._read_container(hint, _CONTAINERS[origin], arguments)
         return self._read_class(hint, origin) if isinstance(origin, type) else Schema("other", hint=hint)
+
+    def _read_type_statement(self, hint: Any, alias: Any, arguments: tuple[Any, ...]) -> Schema:
+        """Return the schema of `hint`, which is `alias` with its type `arguments`.
+
+        Raises `ConfigError` if it contains itself other than through a record, which alone can end the recursion.
+        """
+        visit = (hint, len(self._records))
+        if visit in self._open_aliases:
+            raise ConfigError(
+                f"the type alias {alias.__name__} contains itself, which the codec cannot write: put the recursive "
+                "part into a dataclass, or use Any for it"
+            )
+        self._open_aliases.append(visit)
+        schema = self.read(fill_in(value_of_alias(alias), dict(zip(alias.__type_params__, arguments, strict=False))))
+        self._open_aliases.pop()
+        return schema
 
     def _read_alias(self, alias: Any, hint: Any, name: str) -> Schema:
         """Return the schema of `alias`, a `NewType` or `Annotated` around the type `hint`.

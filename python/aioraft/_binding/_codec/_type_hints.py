@@ -12,7 +12,7 @@ import inspect
 import sys
 import types
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar, cast
 
 from .._errors import ConfigError
@@ -60,12 +60,43 @@ def hints_of(what: Any, name: str) -> dict[str, Any]:
     try:
         if inspect.isfunction(what) and str(what.__module__).startswith("aioraft."):
             return _own_hints(what).copy()
-        return typing.get_type_hints(what, include_extras=True)
+        return typing.get_type_hints(what, localns=_type_parameters_in_scope(what), include_extras=True)
     except NameError as error:
-        raise ConfigError(
-            f"{name}: {error}: its annotations are needed while the program runs, so import that name outside of "
-            "`if TYPE_CHECKING`"
-        ) from None
+        raise _unresolved(name, error) from None
+
+
+def value_of_alias(alias: Any) -> Any:
+    """Return the type that a `type` statement names. Raises `ConfigError`, as `hints_of` does."""
+    try:
+        return alias.__value__
+    except NameError as error:
+        raise _unresolved(alias.__name__, error) from None
+
+
+def _unresolved(name: str, error: NameError) -> ConfigError:
+    return ConfigError(
+        f"{name}: {error}: its annotations are needed while the program runs, so import that name outside of "
+        "`if TYPE_CHECKING`"
+    )
+
+
+def _type_parameters_in_scope(what: Any) -> dict[str, Any] | None:
+    """Return the parameters that a method's class declares as in `class Box[T]`, and its own, by their names.
+
+    `typing` cannot find those of the class in annotations that are strings. Return None if there are none.
+    """
+    if not inspect.isfunction(what):
+        return None
+    function = inspect.unwrap(what)
+    scopes: list[object] = []
+    namespace: Mapping[str, Any] = getattr(function, "__globals__", {})
+    for class_name in what.__qualname__.split(".")[:-1]:
+        if not isinstance(owner := namespace.get(class_name), type):
+            break
+        scopes.append(owner)
+        namespace = vars(owner)
+    declared = [parameter for scope in (*scopes, function) for parameter in getattr(scope, "__type_params__", ())]
+    return {parameter.__name__: parameter for parameter in declared} or None
 
 
 @functools.lru_cache(1024)
