@@ -7,6 +7,7 @@ run validators, log handlers and commands, which may.
 from __future__ import annotations
 
 import encodings.idna  # noqa: F401  # pyright: ignore[reportUnusedImport] - the first look-up of a name would import it
+import glob  # noqa: F401  # pyright: ignore[reportUnusedImport] - since Python 3.15, the first `Path.glob` would
 import sys
 import threading
 from collections.abc import Callable
