@@ -246,8 +246,13 @@ async def test_groups_are_brought_to_the_same_moment(raft_cluster, typed):
 
 
 @pytest.mark.slow
-async def test_a_durable_state_machine_gets_the_state_of_the_moment(typed, tmp_path):
-    async with restored_node("live", state_machine=Accounts(tmp_path / "live.db")) as node:
+async def test_a_durable_state_machine_gets_the_state_of_the_moment(typed, tmp_path, request):
+    def open_accounts(name):
+        accounts = Accounts(tmp_path / name)
+        request.addfinalizer(accounts.db.close)
+        return accounts
+
+    async with restored_node("live", state_machine=open_accounts("live.db")) as node:
         await node.propose(b'["ann", 1]')
         await typed("backup", "base", "--node", node.address)
         await node.propose_many([b'["ann", 10]'] * 300)
@@ -257,7 +262,7 @@ async def test_a_durable_state_machine_gets_the_state_of_the_moment(typed, tmp_p
         await typed("backup", "moment", "--base", "base", "--at", moment, "--node", node.address)
     await typed("restore", "moment", "data")
     for _ in range(2):
-        async with restored_node("data", state_machine=Accounts(tmp_path / "new.db")) as node:
+        async with restored_node("data", state_machine=open_accounts("new.db")) as node:
             assert await node.propose(b'["ann", 0]') == 3001
 
 
