@@ -15,6 +15,7 @@
 | | `_fts3_indexes` | protects FTS3 and FTS4 indexes from the length limit |
 | | `_virtual_table_state` | resets what R-trees and full-text tables keep in the connection |
 | | `_read_memory_guard` | interrupts a read that would exhaust the memory |
+| | `_placeholder_warning` | suppresses a false warning of Python 3.12 about `?1` |
 | | `_slow_log`, `_redaction` | logs slow requests; removes the values from their SQL |
 | | `_customization` | rejects the application's functions, adapters and settings |
 | on both | `_format`, `_errors` | the encoding of commands, results and errors |

@@ -23,6 +23,7 @@ from ._bug_workarounds import original_column_name
 from ._errors import RowCountError, SQLError
 from ._format import RESULT_BYTES_MAX, RESULT_ROWS_MAX, Bindings, Step, Table
 from ._fts3_indexes import may_run_unlimited
+from ._placeholder_warning import HAS_PLACEHOLDER_WARNING, ignore_placeholder_warning
 from ._statement_analysis import INSERTS, ROW_CHANGES, SCHEMA_CHANGES, Analysis, analyze
 from ._trigger_targets import TriggerTargets
 
@@ -100,6 +101,8 @@ def _read_step(reader: Reader, cursor: sqlite3.Cursor, budget: _ResultBudget, st
     for bindings in step.bindings:
         if reader.is_aborted:  # SQLite ignores an interrupt that arrives between two statements
             raise sqlite3.OperationalError("interrupted")
+        if HAS_PLACEHOLDER_WARNING:
+            ignore_placeholder_warning()
         # `executed_sql` is the caller's SQL, rewritten if it could trigger a bug in SQLite.
         cursor.execute(statement.executed_sql, bindings)
         budget.fetch(cursor, table, rows)
@@ -244,6 +247,8 @@ class Writes:
         cursor = self._cursor
         self._row_position = 0
         for bindings in all_bindings:
+            if HAS_PLACEHOLDER_WARNING:
+                ignore_placeholder_warning()
             cursor.execute(statement.executed_sql, bindings)
             self._last_rowid = cursor.lastrowid or 0
             if statement.verb in ROW_CHANGES and cursor.description is None:

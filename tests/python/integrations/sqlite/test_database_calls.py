@@ -8,6 +8,7 @@ import enum
 import pickle
 import sqlite3
 import uuid
+import warnings
 
 import pydantic
 import pytest
@@ -228,3 +229,12 @@ async def test_a_blocking_connection(tmp_path):
         assert list(counts) == []
 
     await asyncio.to_thread(program)
+
+
+@pytest.mark.filterwarnings("error")
+async def test_numbered_placeholders_work_although_warnings_are_errors():
+    async with Cluster(1, Database) as cluster:
+        db = connect(cluster.nodes[0], migrations={"1": "CREATE TABLE pair (a, b)"})
+        await db.execute("INSERT INTO pair VALUES (?1, ?1)", [7])
+        warnings.simplefilter("error")
+        assert await db.fetch("SELECT b FROM pair WHERE a = ?2 - ?1", [1, 8]) == [{"b": 7}]
