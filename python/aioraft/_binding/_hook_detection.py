@@ -8,10 +8,9 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
+import sys
 from collections.abc import Callable
 from typing import Any, TypeGuard
-
-from ._codec._type_hints import signature_of
 
 _MISSING = object()
 
@@ -68,6 +67,17 @@ def is_deferred_work(returned: object) -> TypeGuard[Callable[[], object]]:
     A function always counts, so that one with wrong parameters fails instead of leaving its work undone.
     """
     return inspect.isroutine(returned) or isinstance(returned, functools.partial) or takes_arguments(returned, 0)
+
+
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Return the signature of a function, whose annotations may name classes that are not defined yet."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(
+            function, follow_wrapped=follow_wrapped, annotation_format=annotationlib.Format.FORWARDREF
+        )
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
 def takes_arguments(function: Any, count: int) -> bool:

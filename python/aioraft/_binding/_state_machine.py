@@ -15,10 +15,17 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeAl
 
 from .._core import Entry
 from . import _local_faults
-from ._codec._type_hints import signature_of
 from ._embedded_database import EmbeddedDatabase
 from ._errors import ConfigError, FatalError, exception_for_log, safe_repr
-from ._hook_detection import DefaultMethod, find_hook, is_async, is_deferred_work, is_overridden, takes_arguments
+from ._hook_detection import (
+    DefaultMethod,
+    find_hook,
+    is_async,
+    is_deferred_work,
+    is_overridden,
+    signature_of,
+    takes_arguments,
+)
 
 if TYPE_CHECKING:
     from .._core import Entry

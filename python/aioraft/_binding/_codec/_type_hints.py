@@ -29,17 +29,6 @@ def msgspec() -> types.ModuleType:
     return msgspec
 
 
-def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
-    """Return the signature of a function, whose annotations may name classes that are not defined yet."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return inspect.signature(
-            function, follow_wrapped=follow_wrapped, annotation_format=annotationlib.Format.FORWARDREF
-        )
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
-
-
 def annotations_of(function: Callable[..., Any]) -> dict[str, Any]:
     """Return the annotations of a function. If Python cannot evaluate one of them, all are strings."""
     if sys.version_info >= (3, 14):

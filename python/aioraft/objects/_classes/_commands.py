@@ -6,9 +6,9 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
-from ..._binding._codec._type_hints import signature_of
 from ..._binding._config import Timeout
 from ..._binding._errors import ConfigError, safe_repr
+from ..._binding._hook_detection import signature_of
 from ..._binding._log._fences import Holding
 from ..._binding._state_machine import Raises
 from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from ..._binding._codec._type_hints import signature_of
 from ..._binding._config import DEFAULT_TIMEOUT
+from ..._binding._hook_detection import signature_of
 
 _option: Final = functools.partial(inspect.Parameter, kind=inspect.Parameter.KEYWORD_ONLY)
 

@@ -28,11 +28,12 @@ from typing import (
     overload,
 )
 
-from ..._binding._codec._type_hints import fill_in, hints_of, parameters, signature_of
+from ..._binding._codec._type_hints import fill_in, hints_of, parameters
 from ..._binding._codec._values import check_encodable, decoder, plain_types, raw, writer
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout
 from ..._binding._coordination._calls import CoordinationCalls
 from ..._binding._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
+from ..._binding._hook_detection import signature_of
 from ..._binding._log._route import Route
 from ..._binding._runtime._accept_sync_nodes import SyncCalls
 from ..._binding._runtime._failure_backoff import raise_after_backoff

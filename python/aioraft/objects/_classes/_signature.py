@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
 from ..._binding._codec._schemas import schema_of
-from ..._binding._codec._type_hints import fill_in, hints_of, signature_of
+from ..._binding._codec._type_hints import fill_in, hints_of
 from ..._binding._codec._utc_offsets import ZONED
 from ..._binding._codec._validation import roles_of
 from ..._binding._codec._values import (
@@ -28,6 +28,7 @@ from ..._binding._codec._values import (
 )
 from ..._binding._config import as_seconds
 from ..._binding._errors import ConfigError, MemoryLimitError, describe_type
+from ..._binding._hook_detection import signature_of
 from ..._binding._memory import check_read
 from ..._binding._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._core import weigh_msgpack

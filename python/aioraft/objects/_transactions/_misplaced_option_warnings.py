@@ -6,8 +6,8 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
-from ..._binding._codec._type_hints import signature_of
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout
+from ..._binding._hook_detection import signature_of
 from ..._binding._usage_warnings import warn_of_usage
 
 
