@@ -29,6 +29,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, cast
 
 from .._binding._errors import NodeClosedError, ProposalTimeoutError, RaftError, ReentrantCallError
+from .._binding._hook_detection import signature_of
 from .._binding._input_copies import copy_data, copy_deeply
 from .._binding._log._log import Log
 from .._binding._runtime import runtime
@@ -507,12 +508,12 @@ def _timeout_adder(method: Callable[..., Any]) -> Callable[[tuple[Any, ...], dic
     """Return a function that adds `WAIT_S` to the arguments of a call that would otherwise wait for ever."""
     if not _waits_for_ever(method):
         return lambda args, kwargs: kwargs
-    timeout_position = list(inspect.signature(method).parameters).index("timeout") - 1  # without `self`
+    timeout_position = list(signature_of(method).parameters).index("timeout") - 1  # without `self`
     return lambda args, kwargs: kwargs if len(args) > timeout_position else {"timeout": WAIT_S, **kwargs}
 
 
 def _waits_for_ever(method: Callable[..., Any]) -> bool:
-    timeout = inspect.signature(method).parameters.get("timeout")
+    timeout = signature_of(method).parameters.get("timeout")
     # Commands and queries of replicated objects have `made_by`. A `timeout=None` in their signature is the user's own.
     return timeout is not None and timeout.default is None and not hasattr(method, "made_by")
 
@@ -520,7 +521,7 @@ def _waits_for_ever(method: Callable[..., Any]) -> bool:
 def _copy_metadata(method: Callable[..., Any], call: Callable[..., Any]) -> Callable[..., Any]:
     """Give `call` the name, the docstring and the signature of `method`."""
     as_plain_method(call, method)
-    signature = inspect.signature(method)
+    signature = signature_of(method)
     if _waits_for_ever(method):
         timeout = signature.parameters["timeout"].replace(default=WAIT_S)
         signature = signature.replace(parameters=list({**signature.parameters, "timeout": timeout}.values()))

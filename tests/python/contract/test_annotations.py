@@ -8,9 +8,11 @@ import types
 import pytest
 
 import aioraft
+import aioraft.sync
 from aioraft.objects import Counter, Dict, Queue
 from aioraft.testing import Cluster
 from tests.support.beside import beside
+from tests.support.single_nodes import ALONE
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
@@ -38,6 +40,17 @@ class Versioned(aioraft.StateMachine[int], version=2):
 
     def upgrade(self, version: int, entry: Entry) -> None:
         self.version = version
+
+class Till(aioraft.Replicated):
+    sales: int = 0
+
+    @aioraft.command
+    def sell(self) -> int:
+        self.sales += 1
+        return self.sales
+
+    def describe(self, item: Item) -> str:
+        return f"sold {item}"
 
 async def handle(item: Item) -> None:
     handled.set_result(item)
@@ -124,6 +137,15 @@ async def test_a_misplaced_option_is_reported_although_a_parameters_class_is_not
         application.bookings = node.objects["bookings"]
         with pytest.warns(aioraft.UsageWarning, match="key="):
             await node.transact(application.book, key="seat")
+
+
+@with_deferred_annotations
+@pytest.mark.real_time
+async def test_a_plain_method_of_a_blocking_object_may_name_a_class_that_is_not_imported(load):
+    kind = load(IMPORTS_FOR_TYPE_CHECKERS).Till
+    with aioraft.sync.Node(**ALONE, objects={"till": kind()}) as node:
+        till = node.object(kind, "till")
+        assert (till.sell(), till.describe("tea")) == (1, "sold tea")
 
 
 @with_type_statements
