@@ -110,9 +110,10 @@ TESTS: dict[str, tuple[str, ...]] = {
         "node:without_aclose",
         "core:loop_closed_first",
     ),
-    "you press Ctrl-C": (
+    "you press Ctrl-C, or a signal handler calls `sys.exit`": (
         "node:ctrl_c",
         "core:ctrl_c_in_apply",
+        "test_interrupts",
     ),
     "a forked child outlives its parent's node": ("test_forked_children",),
     "the leader freezes while handling a request forwarded by `on_leader(proxy=True)`": (
