@@ -43,7 +43,7 @@ ENTRY_POINTS: Final = {
     "aioraft.socketio": ("integrations/plugins/test_back_ends.py",),
     "aioraft.sqlite": ("integrations/sqlite/test_database_calls.py", "integrations/sqlite/test_sqlite_nodes.py"),
     "aioraft.sync": ("integrations/sync/test_sync.py",),
-    "aioraft.testing": ("integrations/testing/test_testing.py", "integrations/testing/test_simulation_fixture.py"),
+    "aioraft.testing": ("integrations/testing/test_testing.py", "integrations/testing/test_simulation.py"),
     "aioraft-patroni": ("integrations/plugins/test_patroni_node.py",),
 }
 """The tests of each public module and command, below tests/python."""
