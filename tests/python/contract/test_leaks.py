@@ -7,6 +7,7 @@ import itertools
 import logging
 import sqlite3
 import sys
+import sysconfig
 
 import pytest
 
@@ -157,6 +158,7 @@ async def leaks(call):
 
 
 @pytest.mark.skipif(not sys.getallocatedblocks(), reason="needs Python's own allocator")
+@pytest.mark.skipif(bool(sysconfig.get_config_var("Py_GIL_DISABLED")), reason="its count of blocks includes freed ones")
 @pytest.mark.usefixtures("cheap_collections")
 @pytest.mark.parametrize("caller", ["node", pytest.param("client", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("subject", SUBJECTS)
