@@ -77,7 +77,7 @@ def _close_at_exit() -> None:
 
 
 def _close_after_children() -> None:
-    """Call `_close_at_exit`, but not while children of multiprocessing need a node that they cannot take over.
+    """Call `_close_at_exit`. First wait for the children of multiprocessing, if they may be unable to take a node over.
 
     multiprocessing joins its children in an `atexit` handler too, and the order of imports decides which runs first.
     """

@@ -305,7 +305,7 @@ def _ends_the_process(error: BaseException) -> bool:
 
 
 def _got_a_frame(call: FrameType) -> bool:
-    """Whether a call has a frame among its arguments. So does a signal handler that has uninstalled itself."""
+    """Whether a call has a frame among its arguments. That identifies a signal handler that has uninstalled itself."""
     names, rest_name, _, values = inspect.getargvalues(call)
     rest = values.get(rest_name or "")
     arguments = [*map(values.get, names), *(cast("tuple[object, ...]", rest) if type(rest) is tuple else ())]

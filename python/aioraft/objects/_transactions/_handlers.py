@@ -40,8 +40,8 @@ def transactional(
     objects in the queue's group. A handler may also call it as its last step, after work that a conflict should not
     repeat.
 
-    The function may change the job's item: each run gets it as it was when the handler was called. Other arguments are
-    not copied.
+    The function may change the job's item: each retry gets a copy of the item as it was before the first run. Other
+    arguments are not copied.
     """
 
     async def handler(*args: *Args) -> R:
