@@ -35,6 +35,8 @@ jobs:
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Name this repository's address, for the page on the package index
         run: python .ci/public_address.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$GITHUB_REF_NAME"
+      - name: Use the Rust that CI tests with
+        run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       - name: Build it, and install from it
         run: |
           make sdist
@@ -81,6 +83,8 @@ jobs:
             3.13
       - name: Name this repository's address, for the page on the package index
         run: python .ci/public_address.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$GITHUB_REF_NAME"
+      - name: Use the Rust that CI tests with
+        run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       - name: Build the wheel
         run: |
           rustup target add "$TARGET"
@@ -126,6 +130,8 @@ jobs:
           python-version: "3.13"
       - name: Name this repository's address, for the page on the package index
         run: python -X utf8 .ci/public_address.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$GITHUB_REF_NAME"
+      - name: Use the Rust that CI tests with
+        run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       - name: Build the wheel
         run: |
           python -m pip install --upgrade 'pip>=25.1'
@@ -152,6 +158,8 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.13"
+      - name: Use the Rust that CI tests with
+        run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       - name: Build the pages, with the API reference
         run: |
           make docs

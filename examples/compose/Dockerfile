@@ -1,6 +1,10 @@
 # An image that runs `aioraft serve`. In the repository: docker build -f examples/compose/Dockerfile -t aioraft-serve .
 FROM python:3.13-slim-trixie AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends cargo gcc libc6-dev
+RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
+# Debian's Rust is too old.
+COPY --from=rust:1.100-slim-trixie /usr/local/cargo /usr/local/cargo
+COPY --from=rust:1.100-slim-trixie /usr/local/rustup /usr/local/rustup
+ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup PATH=/usr/local/cargo/bin:$PATH
 COPY . /aioraft
 RUN pip wheel --no-deps --wheel-dir /wheels /aioraft
 
