@@ -2,6 +2,8 @@
 
 use std::io;
 
+use bincode::config::legacy;
+use bincode::serde::{decode_from_slice, encode_into_std_write};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -62,14 +64,15 @@ impl Reader {
         let size = self.0.read_u32_le().await? as usize;
         self.1.resize(size.max(self.1.len()), 0);
         self.0.read_exact(&mut self.1[..size]).await?;
-        bincode::deserialize(&self.1[..size]).map_err(io::Error::other)
+        let (message, _) = decode_from_slice(&self.1[..size], legacy()).map_err(io::Error::other)?;
+        Ok(message)
     }
 }
 
 impl Writer {
     async fn send(&mut self, message: impl Serialize) -> io::Result<()> {
         self.1.resize(4, 0);
-        bincode::serialize_into(&mut self.1, &message).map_err(io::Error::other)?;
+        encode_into_std_write(&message, &mut self.1, legacy()).map_err(io::Error::other)?;
         let size = self.1.len() as u32 - 4;
         self.1[..4].copy_from_slice(&size.to_le_bytes());
         self.0.write_all(&self.1).await

@@ -33,7 +33,7 @@ fn write_jobs(mut file: File, jobs: mpsc::Receiver<Job>) {
     while let Ok(first) = jobs.recv() {
         let (records, callbacks): (Vec<_>, Vec<_>) = [first].into_iter().chain(jobs.try_iter()).unzip();
         buffer.clear();
-        bincode::serialize_into(&mut buffer, &records).unwrap();
+        bincode::serde::encode_into_std_write(&records, &mut buffer, bincode::config::legacy()).unwrap();
         buffer.extend(crc32fast::hash(&buffer).to_le_bytes());
         file.write_all(&buffer).unwrap();
         file.sync_data().unwrap();
