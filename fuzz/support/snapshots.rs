@@ -1,7 +1,7 @@
 //! Runs the parser and the receiver of snapshot files on arbitrary bytes, in slices of any length. This is a module of
 //! `src/io/storage/snapshot.rs`, where both are private.
 
-use super::format::{checksum, u32_at, Counts, Encoder, Parser, PieceKind, HEAD_LEN, MAGIC, PIECE_HEAD_LEN};
+use super::format::{Counts, Encoder, HEAD_LEN, MAGIC, PIECE_HEAD_LEN, Parser, PieceKind, checksum, u32_at};
 use super::{FolderStore, MemoryFolder, SnapshotName, SnapshotStore};
 
 /// Parses bytes. The first one is the length of the slices, and the second one says whether to correct the checksums

@@ -2,13 +2,13 @@
 
 #![no_main]
 
+use aioraft_core::messages::GroupReport;
 use aioraft_core::messages::admin::{decode_request, decode_response, encode_request, encode_response};
 use aioraft_core::messages::client::{channels, read_answers, read_requests};
-use aioraft_core::messages::wire::{self, FrameKind, Header, HEADER_LEN, PROTOCOL_VERSION};
-use aioraft_core::messages::GroupReport;
+use aioraft_core::messages::wire::{self, FrameKind, HEADER_LEN, Header, PROTOCOL_VERSION};
 use aioraft_io::transport::snapshots::frames::{
-    decode_begin, decode_data, decode_offset, encode_begin, encode_data, encode_offset, BEGIN_BYTES_MAX,
-    PIECE_BYTES_MAX,
+    BEGIN_BYTES_MAX, PIECE_BYTES_MAX, decode_begin, decode_data, decode_offset, encode_begin, encode_data,
+    encode_offset,
 };
 use libfuzzer_sys::fuzz_target;
 

@@ -7,7 +7,7 @@ use aioraft_core::engine::membership::bootstrap::BootstrapReport;
 use aioraft_core::messages::handshake::{
     check_non_node_hello, check_peer_hello, decode_offer, decode_refusal, encode_offer, encode_refusal,
 };
-use aioraft_core::messages::wire::{FrameKind, Header, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
+use aioraft_core::messages::wire::{FrameKind, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN, Header};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -1,7 +1,7 @@
 //! Limits how often the same message is logged.
 
-use std::collections::hash_map::RandomState;
 use std::collections::HashMap;
+use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hash};
 use std::ops::Add;
 use std::time::Duration;

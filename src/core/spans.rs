@@ -3,7 +3,7 @@
 //! All spans are made here, from numbers alone, so none can contain a value of the application.
 
 use tracing::field::Empty;
-use tracing::{debug_span, Span};
+use tracing::{Span, debug_span};
 
 use crate::ids::{GroupId, NodeId};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;
-use tracing::{span, Level, Metadata};
+use tracing::{Level, Metadata, span};
 
 /// An event: its level, and its fields as text, including the message.
 #[derive(Clone, Debug)]

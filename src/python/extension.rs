@@ -20,8 +20,8 @@ pub mod _core {
     use crate::bridge::calls::proposal_options::ProposalOptions;
     #[pymodule_export]
     use crate::bridge::calls::routes_and_leases::{
-        lease_check_interval, lease_initial_margin, lease_length, lease_renewal_due, plan_shards, ClaimNumbers,
-        GroupRoutes,
+        ClaimNumbers, GroupRoutes, lease_check_interval, lease_initial_margin, lease_length, lease_renewal_due,
+        plan_shards,
     };
     #[pymodule_export]
     use crate::bridge::convert::errors::import_errors;
@@ -60,7 +60,7 @@ pub mod _core {
     #[pymodule_export]
     use crate::bridge::tables::decoded_size::{weigh_json, weigh_msgpack};
     #[pymodule_export]
-    use crate::bridge::tables::rows::{drop_from_subjects, ReadyItems, RowParts, Rows};
+    use crate::bridge::tables::rows::{ReadyItems, RowParts, Rows, drop_from_subjects};
     #[pymodule_export]
     use crate::bridge::test_doubles::network_faults::Faults;
     #[pymodule_export]

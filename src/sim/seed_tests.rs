@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use super::checkers::skips::{Reason, SkipTotals};
 use super::cli::shrink::shrink;
-use super::cli::{find_mutant, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
+use super::cli::{SEEDS_PER_MUTANT, find_mutant, on_all_processors, run_seeds};
 use super::faults::gray_failures::{FAULTS_BEGIN, STALL_LASTS};
-use super::plan::{scheduled, Fault, Plan, Target, LAST_CALLS};
+use super::plan::{Fault, LAST_CALLS, Plan, Target, scheduled};
 use super::run;
 use super::workloads::groups::BUSY_PAUSE;
-use super::world::clock::{ClientClock, Time, MS, SECOND};
+use super::world::clock::{ClientClock, MS, SECOND, Time};
 use super::world::network::FIRST_REMOTE;
 use super::world::{RunFigures, World};
 use crate::engine::preferred_leader;
-use crate::mutants::{set as set_mutant, Mutant};
+use crate::mutants::{Mutant, set as set_mutant};
 
 /// The same fast allocator as in `main.rs`.
 #[global_allocator]
@@ -24,11 +24,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// How many rounds a test runs: few in `make test-slow`, more in `make nightly` (AIORAFT_NIGHTLY=1).
 fn rounds<T>(few: T, nightly: T) -> T {
-    if std::env::var_os("AIORAFT_NIGHTLY").is_some() {
-        nightly
-    } else {
-        few
-    }
+    if std::env::var_os("AIORAFT_NIGHTLY").is_some() { nightly } else { few }
 }
 
 /// `make sim` runs new ones. At night these are all the seeds that are tried on a deliberate bug: one that failed

@@ -1,9 +1,9 @@
 //! What the application is running on its event loop. The driver reads this without the GIL, so it can describe an
 //! application that no longer responds (rule H4).
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::Arc;
 
 use super::Token;
 use crate::ids::{GroupId, MAIN_LOG};

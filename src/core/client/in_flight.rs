@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::engine::backpressure::{RequestTimes, SendBudget, BUDGET_BYTES_MIN};
+use crate::engine::backpressure::{BUDGET_BYTES_MIN, RequestTimes, SendBudget};
 
 /// About how long a request is in flight when the link or the cluster is overloaded. It is longer if the host has a
 /// long election timeout, as for distant nodes.

@@ -22,9 +22,9 @@ use crate::app_channel::{
 };
 use crate::engine::NodeId;
 use crate::log_limiter::LogLimiter;
-use crate::messages::admin::RunningQuery;
-use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest, HEARTBEAT};
 use crate::messages::Address;
+use crate::messages::admin::RunningQuery;
+use crate::messages::client::{ClientRead, ClientRequest, HEARTBEAT, request_bytes_max};
 use crate::mutants::{self, Mutant};
 use crate::node::ClockReading;
 
@@ -476,11 +476,7 @@ impl<C: Connection> Client<C> {
                 // Reads gain little from the leader, and thousands of watches would rush to a node that has returned.
                 let seeks_leader =
                     link.host.is_open && !self.hibernation.is_hibernating && self.close_deadline_ns.is_none();
-                if seeks_leader {
-                    self.hosts.next_leader_dial_at()
-                } else {
-                    None
-                }
+                if seeks_leader { self.hosts.next_leader_dial_at() } else { None }
             }
             _ if self.is_unused() => Some(self.hosts.next_unused_dial_at()),
             _ => Some(self.hosts.next_dial_at()),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{Client, ClientSettings, Connection, LinkEvent, LinkId, ReachedNode};
 use crate::app_channel::Proposal;
 use crate::engine::{NodeId, Now};
-use crate::messages::client::{read_requests, ClientRequest, Reply};
+use crate::messages::client::{ClientRequest, Reply, read_requests};
 use crate::messages::{Address, Hello};
 use crate::node::ClockReading;
 use crate::state::command::{Command, CommandKind};

@@ -19,11 +19,7 @@ impl GroupUnavailable {
     /// Classifies a host's reason. One with no known phrase counts as temporary.
     pub fn parse(reason: &str) -> Self {
         let phrases = ["has no copy", "has moved", "has stopped, because"];
-        if phrases.iter().any(|phrase| reason.contains(phrase)) {
-            Self::NoUsableReplica
-        } else {
-            Self::Temporarily
-        }
+        if phrases.iter().any(|phrase| reason.contains(phrase)) { Self::NoUsableReplica } else { Self::Temporarily }
     }
 }
 
@@ -78,11 +74,7 @@ impl StopReason {
 }
 
 fn batch_suffix(is_in_batch: bool) -> &'static str {
-    if is_in_batch {
-        IN_BATCH
-    } else {
-        ""
-    }
+    if is_in_batch { IN_BATCH } else { "" }
 }
 
 /// Begins the description of a stalled migration.

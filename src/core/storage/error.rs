@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::ids::GroupId;
 
 /// Advice in errors: another process of the same application has probably started this node already.
-pub const MULTIPLE_WORKERS_ADVICE: &str =
-    "if several processes serve one application, such as the workers of a web server, one process runs the node and \
+pub const MULTIPLE_WORKERS_ADVICE: &str = "if several processes serve one application, such as the workers of a web server, one process runs the node and \
     the others connect to it with aioraft.connect; Node.from_env does this automatically (docs/reference/workers.md)";
 
 /// An error of the log or of a snapshot file.
@@ -186,9 +185,7 @@ pub enum StorageError {
         detail: String,
     },
     /// A read began before the log's first entry.
-    #[error(
-        "entry {low} of group {group} has been compacted away; the log begins at {first}: send a snapshot instead"
-    )]
+    #[error("entry {low} of group {group} has been compacted away; the log begins at {first}: send a snapshot instead")]
     Compacted {
         /// The group.
         group: GroupId,
@@ -274,11 +271,7 @@ pub enum StorageError {
 
 /// The processes in brackets, as a suffix of a sentence; empty if they are unknown.
 fn holders_suffix(holders: &str) -> String {
-    if holders.is_empty() {
-        String::new()
-    } else {
-        format!(" ({holders})")
-    }
+    if holders.is_empty() { String::new() } else { format!(" ({holders})") }
 }
 
 impl StorageError {

@@ -29,8 +29,8 @@ mod early_loss;
 mod error;
 mod state;
 
-pub use early_loss::{warn_if_unreadable, EarlyLoss, EarlyLosses};
-pub use error::{StorageError, MULTIPLE_WORKERS_ADVICE};
+pub use early_loss::{EarlyLoss, EarlyLosses, warn_if_unreadable};
+pub use error::{MULTIPLE_WORKERS_ADVICE, StorageError};
 pub use state::LogChange;
 
 /// One group's part of a batch.

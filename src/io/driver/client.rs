@@ -14,7 +14,7 @@ mod pool;
 #[cfg(test)]
 mod tests;
 
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -22,13 +22,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{sleep_until, timeout, Instant};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::channel::Channel;
 pub use self::options::ClientOptions;
 use super::thread::{self, SpawnError, SpawnOptions, Spawned};
 use crate::app_channel::{AppChannel, Fatal, InboxBatch, Request, Status, UnstartedClient, Wake};
-use crate::client::{initial_status, Client, DialError, LinkEvent, LinkId, ReachedNode};
+use crate::client::{Client, DialError, LinkEvent, LinkId, ReachedNode, initial_status};
 pub use crate::messages::Address;
 use crate::node::ClockReading;
 use crate::system::clock;

@@ -1,7 +1,7 @@
 //! The persist thread, which writes the log. It takes its whole queue as one atomic batch, fsyncs it once, and reports
 //! what is durable.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -256,11 +256,11 @@ fn write(writer: &mut dyn LogWriter, tasks: Vec<WriteTask>, shared: &PersisterSt
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::{channel, Receiver, Sender};
+    use std::sync::mpsc::{Receiver, Sender, channel};
     use std::time::Instant;
 
     use super::*;
-    use crate::engine::{PersistRequest, MAIN_LOG};
+    use crate::engine::{MAIN_LOG, PersistRequest};
     use crate::node::DurableReadies;
 
     /// A log that passes each batch to the test, which determines the outcome of the write.

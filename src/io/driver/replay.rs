@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::engine::apply::replay_record::ReplayRecord;
 use crate::engine::{GroupId, NodeId};
-use crate::storage::{self, snapshot, GroupState, GroupWrite, StorageError, WriteBatch};
+use crate::storage::{self, GroupState, GroupWrite, StorageError, WriteBatch, snapshot};
 
 /// How a node gets past the point at which its application has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

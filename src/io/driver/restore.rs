@@ -16,12 +16,12 @@ use self::initial_state::RestoreParams;
 use super::clock;
 use crate::engine::membership::bootstrap::BootstrapStage;
 use crate::engine::snapshot::{Meta, MetaError};
-use crate::engine::{NodeId, MAIN_LOG};
+use crate::engine::{MAIN_LOG, NodeId};
 use crate::node::identity::node_record::{self, NodeRecord, RecordError, StartNonces};
 use crate::storage::disk::restore_mark;
 use crate::storage::snapshot::backup::{self, Backup, BackupError};
 use crate::storage::snapshot::{Head, SnapshotForm};
-use crate::storage::{self, file_error, OpenLog, StorageError, WriteBatch};
+use crate::storage::{self, OpenLog, StorageError, WriteBatch, file_error};
 use crate::system::nonces;
 
 /// A directory that new file systems contain.
@@ -199,7 +199,7 @@ pub fn check(file: &Path) -> Result<Restored, RestoreError> {
 fn check_empty(dir: &Path) -> Result<bool, RestoreError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !has_dotdot_after_missing_folder(dir) => {
-            return Ok(false)
+            return Ok(false);
         }
         entries => entries.map_err(|error| file_error::io(dir, "list", error))?,
     };

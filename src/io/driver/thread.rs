@@ -2,7 +2,7 @@
 //! application talks to the driver through an application channel ([`AppChannel`]).
 
 use std::future::Future;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 

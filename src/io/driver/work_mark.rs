@@ -8,8 +8,8 @@ use std::path::Path;
 
 use fs2::FileExt;
 
-use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::storage::file_error;
 
 /// The file's name in the data directory. It stays empty.
 pub const FILE_NAME: &str = "WORKING";

@@ -2,7 +2,7 @@
 
 use raft::eraftpb::{Entry, HardState};
 
-use super::{GroupState, GroupWrite, OpenLog, StorageError, TermRun, WriteBatch, MAX_GROUP};
+use super::{GroupState, GroupWrite, MAX_GROUP, OpenLog, StorageError, TermRun, WriteBatch};
 use crate::ids::GroupId;
 
 pub(super) fn entries(group: GroupId, indexes: std::ops::Range<u64>, term: u64, bytes: usize) -> GroupWrite {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{disk, StorageError};
+use super::{StorageError, disk};
 
 /// Adds the file and the operation to an error of the operating system.
 pub(crate) fn io(path: impl AsRef<Path>, operation: &'static str, source: std::io::Error) -> StorageError {

@@ -42,7 +42,7 @@ pub(crate) use self::folder::{DiskFolder, MemoryFolder};
 #[cfg(fuzzing)]
 pub use self::fuzzing::parse_anything;
 pub use self::store::FolderStore;
-pub use self::view::{view, FileState, FileView, SnapshotsView};
+pub use self::view::{FileState, FileView, SnapshotsView, view};
 
 /// The name of a snapshot's complete file.
 pub(super) fn complete_file_name(name: SnapshotName) -> std::ffi::OsString {

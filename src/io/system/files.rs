@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-pub use system::{copy_durably, is_unlinked, private_dir_builder, private_file_options, Directory, FileExt};
+pub use system::{Directory, FileExt, copy_durably, is_unlinked, private_dir_builder, private_file_options};
 
 /// Whether only a file that is open for writing can be synced.
 pub const SYNC_NEEDS_WRITE_ACCESS: bool = cfg!(windows);
@@ -82,7 +82,7 @@ mod system {
     use std::path::Path;
 
     use windows_sys::Win32::Storage::FileSystem::{
-        GetFileInformationByHandle, BY_HANDLE_FILE_INFORMATION, FILE_FLAG_BACKUP_SEMANTICS, FILE_READ_ATTRIBUTES,
+        BY_HANDLE_FILE_INFORMATION, FILE_FLAG_BACKUP_SEMANTICS, FILE_READ_ATTRIBUTES, GetFileInformationByHandle,
     };
 
     impl super::FileId {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::common::resolve::{Resolve, SystemResolver};
 use super::tls::Tls;
-use crate::engine::{Now, FORWARDED_BYTES_MAX};
+use crate::engine::{FORWARDED_BYTES_MAX, Now};
 use crate::messages::admin::REQUEST_BYTES_MAX;
 use crate::messages::client::REQUESTS_SPARE_BYTES;
 use crate::node::Tuning;

@@ -6,7 +6,7 @@ use raft::eraftpb;
 use super::config::check_inflight;
 use super::errors;
 use super::fields::Fields;
-use super::messages::{sorted_conf_state, ConfChangeSingle, ConfState};
+use super::messages::{ConfChangeSingle, ConfState, sorted_conf_state};
 use super::progress::ProgressTracker;
 use crate::hints::Many;
 

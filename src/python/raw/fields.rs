@@ -1,8 +1,8 @@
 //! The common methods of all values that are not protobuf messages: comparison, `repr` and pickling by their fields.
 
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyTuple};
-use pyo3::IntoPyObjectExt;
 
 use super::errors::ConsumedError;
 

@@ -4,7 +4,7 @@
 use pyo3::prelude::*;
 
 use crate::interrupts;
-use crate::logging::{record_from_slog, Loggers};
+use crate::logging::{Loggers, record_from_slog};
 use crate::once::FirstValue;
 
 struct PythonDrain;

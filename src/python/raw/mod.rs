@@ -34,7 +34,7 @@ pub mod view;
 pub mod _raw {
     #[pymodule_export]
     use super::{
-        changer::{restore, Changer, ConfigChange},
+        changer::{Changer, ConfigChange, restore},
         config::check_config,
         messages::{
             ConfChange, ConfChangeSingle, ConfChangeV2, ConfState, Entry, HardState, Message, Snapshot,

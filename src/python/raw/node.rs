@@ -1,7 +1,7 @@
 //! `RawNode`: a raft-rs node for Python.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -12,7 +12,7 @@ use super::config;
 use super::enums::{Member, SnapshotStatus};
 use super::errors::{self, ConfChangeError, PanickedError, RawError};
 use super::logging::logger;
-use super::messages::{sorted_conf_state, ConfChange, ConfChangeV2, ConfState, Message, Snapshot};
+use super::messages::{ConfChange, ConfChangeV2, ConfState, Message, Snapshot, sorted_conf_state};
 use super::panics::catch_panic;
 use super::ready::{LightReady, Ready, Status};
 use super::storage::{EntriesContext, StorageAdapter};

@@ -1,7 +1,7 @@
 //! Turns panics of raft-rs into errors, without output on standard error. raft-rs panics if it finds an invalid state.
 
 use std::cell::{Cell, RefCell};
-use std::panic::{catch_unwind, set_hook, take_hook, AssertUnwindSafe, PanicHookInfo};
+use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 
 thread_local! {

@@ -10,7 +10,7 @@ use super::config::check_inflight;
 use super::enums::{Member, ProgressState, VoteResult};
 use super::errors::PanickedError;
 use super::fields::Fields;
-use super::messages::{sorted_conf_state, ConfState};
+use super::messages::{ConfState, sorted_conf_state};
 use super::panics::catch_panic;
 use crate::hints::Many;
 

@@ -6,7 +6,7 @@ use pyo3::{PyTraverseError, PyVisit};
 use raft::GetEntriesContext;
 
 use super::errors;
-use super::fields::{delegate, Fields};
+use super::fields::{Fields, delegate};
 use super::messages::{self, Entry, Snapshot};
 use super::node::RawNode;
 use super::storage::StorageAdapter;

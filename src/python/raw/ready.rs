@@ -8,7 +8,7 @@ use pyo3::types::{PyDict, PyTuple};
 
 use super::enums::{Member, StateRole};
 use super::errors::ConsumedError;
-use super::fields::{unless_consumed, value_class, Fields};
+use super::fields::{Fields, unless_consumed, value_class};
 use super::messages::{Entry, HardState, Message, Snapshot};
 use super::progress::Progress;
 use crate::hints::{Bytes, Many, TupleOf};

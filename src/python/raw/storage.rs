@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use raft::storage::MemStorage as Memory;
-use raft::{eraftpb, GetEntriesContext, RaftState, Storage as _, StorageError, NO_LIMIT};
+use raft::{GetEntriesContext, NO_LIMIT, RaftState, Storage as _, StorageError, eraftpb};
 
 use super::errors::{self, ConsumedError};
 use super::messages::{self, ConfState, Entry, HardState, Snapshot};

@@ -22,13 +22,13 @@ use parking_lot::Mutex;
 
 use self::recorded_history::{Histories, Judgement};
 use self::shrink::shrink;
-use super::checkers::calls::linearization_search::{are_too_many_undecided, UNDECIDED_PER_MILLE_MAX};
-use super::checkers::skips::{SkipTotals, SHARE_MAX};
 use super::checkers::Violation;
-use super::plan::{Plan, EDITION, END};
+use super::checkers::calls::linearization_search::{UNDECIDED_PER_MILLE_MAX, are_too_many_undecided};
+use super::checkers::skips::{SHARE_MAX, SkipTotals};
+use super::plan::{EDITION, END, Plan};
 use super::workloads::objects::kind;
 use super::world::clock::SECOND;
-use super::{run, RunFigures};
+use super::{RunFigures, run};
 use crate::mutants::{self, Mutant};
 
 /// Each deliberate bug must be found within this many seeds.
@@ -43,8 +43,7 @@ const LINES_PRINTED: usize = 60;
 /// How many of the incorrect histories are printed.
 const WRONG_PRINTED: usize = 3;
 
-const USAGE: &str =
-    "usage: sim seeds COUNT [FIRST] [SECONDS] | sim seed SEED [EDITION] | sim tell SEED [EDITION] | sim mutants [NAME] \
+const USAGE: &str = "usage: sim seeds COUNT [FIRST] [SECONDS] | sim seed SEED [EDITION] | sim tell SEED [EDITION] | sim mutants [NAME] \
      | sim judge FILE...";
 
 /// Runs the command that the arguments name.

@@ -17,8 +17,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::checkers::calls::linearization_search::{check, HistoryCall};
-use crate::workloads::objects::{kind, Key, ObjectAction, ObjectKind};
+use crate::checkers::calls::linearization_search::{HistoryCall, check};
+use crate::workloads::objects::{Key, ObjectAction, ObjectKind, kind};
 use crate::world::clock::Time;
 
 /// The calls on each object, read from one or more files.

@@ -1,7 +1,7 @@
 //! Searches for a shorter schedule of faults with which a run still fails.
 
 use crate::plan::Plan;
-use crate::{run, Run};
+use crate::{Run, run};
 
 /// How many runs the search may take.
 const RUNS_MAX: usize = 300;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use crate::engine::NodeId;
 use crate::messages::{Discovered, NetworkEvent, PeerAdmission as _};
-use crate::world::clock::{Time, MS};
+use crate::world::clock::{MS, Time};
 use crate::world::machine::Process;
 use crate::world::network::{MachineId, ProcessId};
 use crate::world::{ScheduledEvent, World};

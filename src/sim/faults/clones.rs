@@ -6,10 +6,10 @@
 use fastrand::Rng;
 
 use super::gray_failures::FAULTS_BEGIN;
-use crate::plan::{scheduled, Crash, Fault, Plan, Target};
-use crate::world::clock::{Time, MS, SECOND};
-use crate::world::network::MachineId;
+use crate::plan::{Crash, Fault, Plan, Target, scheduled};
 use crate::world::World;
+use crate::world::clock::{MS, SECOND, Time};
+use crate::world::network::MachineId;
 
 impl Plan {
     /// Makes this a run with a cloned node. It needs five nodes.

@@ -13,14 +13,14 @@ use std::sync::Arc;
 use fastrand::Rng;
 
 use crate::checkers::event::{MachineEvent, StopReason};
-use crate::engine::{NodeId, MAIN_LOG};
+use crate::engine::{MAIN_LOG, NodeId};
 use crate::plan::{Damage, DamagedFile, Fault, Plan, Target};
-use crate::storage::snapshot::SnapshotFile;
 use crate::storage::StorageError;
+use crate::storage::snapshot::SnapshotFile;
+use crate::world::World;
 use crate::world::clock::Time;
 use crate::world::disk::{Disk, SyncedFile};
 use crate::world::network::MachineId;
-use crate::world::World;
 
 /// The longest range that is overwritten with zeros: one block of a file system.
 const ZEROED_BYTES_MAX: usize = 4096;
@@ -84,11 +84,7 @@ impl World {
             DamagedFile::Log => storage.disk.synced_log_files(),
             DamagedFile::Snapshot => storage.snapshot_directory.as_ref()?.files_in("", "snapshot"),
         };
-        if self.rng.bool() {
-            files.pop()
-        } else {
-            self.rng.choice(files)
-        }
+        if self.rng.bool() { files.pop() } else { self.rng.choice(files) }
     }
 
     /// The reason to report for a node that stops, or does not start, with this error. The error is expected only if it

@@ -4,10 +4,10 @@
 use fastrand::Rng;
 
 use crate::engine::NodeId;
-use crate::plan::{pick, scheduled, Fault, Plan, Target, FAULTS_END_AT, LEADER_ELECTED_BY};
-use crate::world::clock::{Time, MS, SECOND};
+use crate::plan::{FAULTS_END_AT, Fault, LEADER_ELECTED_BY, Plan, Target, pick, scheduled};
+use crate::world::clock::{MS, SECOND, Time};
 use crate::world::connections::describe;
-use crate::world::network::{event_of_packet, MachineId, Packet, ProcessId};
+use crate::world::network::{MachineId, Packet, ProcessId, event_of_packet};
 use crate::world::round::fingerprint;
 use crate::world::{ScheduledEvent, World};
 

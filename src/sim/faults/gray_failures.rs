@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::engine::{NodeId, HUNG_WRITE_ELECTION_TIMEOUTS};
+use crate::engine::{HUNG_WRITE_ELECTION_TIMEOUTS, NodeId};
 use crate::node::health::impairments::Impairment;
-use crate::plan::{pick, scheduled, Crash, Fault, Plan, Target, FAULTS_END_AT};
-use crate::world::clock::{Time, MS, SECOND};
-use crate::world::network::MachineId;
+use crate::plan::{Crash, FAULTS_END_AT, Fault, Plan, Target, pick, scheduled};
 use crate::world::World;
+use crate::world::clock::{MS, SECOND, Time};
+use crate::world::network::MachineId;
 
 const ELECTION_TIMEOUT: Time = 200 * MS;
 

@@ -11,12 +11,12 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::gray_failures::FOR_GOOD;
 use crate::app_channel::Request;
 use crate::checkers::event::MachineEvent;
-use crate::engine::{NodeId, BOOTSTRAP};
-use crate::plan::{Crash, Fault, Forgery, Target, FAULTS_END_AT};
+use crate::engine::{BOOTSTRAP, NodeId};
+use crate::plan::{Crash, FAULTS_END_AT, Fault, Forgery, Target};
 use crate::world::clock::{Clock, MS, SECOND};
 use crate::world::disk::Disk;
 use crate::world::machine::{Machine, StorageImage};
-use crate::world::network::{event_of_packet, route_changed_event, MachineId, Packet};
+use crate::world::network::{MachineId, Packet, event_of_packet, route_changed_event};
 use crate::world::{ScheduledEvent, World};
 
 /// How far a forged message's index is beyond the receiver's log. The log cannot grow that far before it is delivered.

@@ -11,12 +11,12 @@ use raft::eraftpb::Entry;
 
 use super::membership::has_quorum;
 use crate::checkers::Recovered;
-use crate::driver::recover::{plan_recovery, replay_log, RecoverError};
+use crate::driver::recover::{RecoverError, plan_recovery, replay_log};
 use crate::engine::MAIN_LOG;
 use crate::plan::{Crash, FAULTS_END_AT};
 use crate::storage::OpenLog;
 use crate::workloads::callers::first_unused_key;
-use crate::world::clock::{Time, MS, SECOND};
+use crate::world::clock::{MS, SECOND, Time};
 use crate::world::machine::{MachineStorage, StorageImage};
 use crate::world::network::MachineId;
 use crate::world::{ScheduledEvent, World};

@@ -6,9 +6,9 @@ use fastrand::Rng;
 
 use super::gray_failures::{FAULTS_BEGIN, SLOW_SNAPSHOTS_ARRIVE};
 use crate::engine::{GroupId, MAIN_LOG};
-use crate::plan::{pick, Plan};
-use crate::world::clock::{Time, SECOND};
+use crate::plan::{Plan, pick};
 use crate::world::World;
+use crate::world::clock::{SECOND, Time};
 
 /// Snapshots that begin in this time are slow. Later ones are not, so that all moves end before the run does.
 const SLOW: Range<Time> = 29 * SECOND..34 * SECOND;

@@ -12,9 +12,9 @@ use crate::app_channel::{AppChannel, Completion, Fatal, Wake};
 use crate::client::initial_status;
 use crate::driver::client::ClientOptions;
 use crate::messages::NetworkEvent;
-use crate::remote_clients::round::{RemoteEvent, RunningClient};
 use crate::remote_clients::Remote;
-use crate::world::clock::{Time, MS};
+use crate::remote_clients::round::{RemoteEvent, RunningClient};
+use crate::world::clock::{MS, Time};
 use crate::world::network::{ConnectionId, MachineId};
 use crate::world::{ScheduledEvent, World};
 

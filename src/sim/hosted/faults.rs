@@ -2,8 +2,8 @@
 
 use super::{Host, Owner};
 use crate::plan::Crash;
-use crate::world::network::{ConnectionId, MachineId};
 use crate::world::World;
+use crate::world::network::{ConnectionId, MachineId};
 
 impl Host {
     /// A process is gone, with its node and its clients. Their application channels get nothing more.

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::HostedEvent;
-use crate::app_channel::measures::Refusals;
 use crate::app_channel::PeerTraffic;
+use crate::app_channel::measures::Refusals;
 use crate::engine::{NodeId, Now};
 use crate::messages::MemoryReport;
-use crate::node::application::channels::Transport;
 use crate::node::Routes;
-use crate::world::clock::{Time, MS};
+use crate::node::application::channels::Transport;
+use crate::world::World;
+use crate::world::clock::{MS, Time};
 use crate::world::machine::{Process, ProcessRoutes};
 use crate::world::network::{ConnectionId, ProcessId};
-use crate::world::World;
 
 const INTERVAL: Time = 500 * MS;
 

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use super::Host;
 use crate::driver::faults::{FaultFilter, InjectedFaults};
 use crate::driver::{Listen, NodeOptions};
-use crate::world::clock::{Time, MS};
+use crate::world::World;
+use crate::world::clock::{MS, Time};
 use crate::world::machine::Process;
 use crate::world::network::MachineId;
-use crate::world::World;
 
 #[derive(Default)]
 pub(super) struct Loopback {

@@ -35,7 +35,7 @@ pub use self::requests::RequestEnd;
 use crate::app_channel::{AppChannel, Status, Wake};
 use crate::engine::Now;
 use crate::plan::Plan;
-use crate::world::clock::{Clock, Time, MS};
+use crate::world::clock::{Clock, MS, Time};
 use crate::world::disk::Disk;
 use crate::world::machine::{Machine, PORT};
 use crate::world::network::{MachineId, ProcessId};

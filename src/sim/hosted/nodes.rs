@@ -7,21 +7,21 @@ use prost::Message as _;
 
 use super::keepalives::{Keepalives, SimulatedTransport};
 use super::loopback::Injected;
-use super::{address, Host, HostedEvent, Owner};
+use super::{Host, HostedEvent, Owner, address};
 use crate::app_channel::{AppChannel, Completion, Exclusion, Fatal, Status, Wake};
 use crate::checkers::event::StopReason;
-use crate::driver::start::{resume, Resumed, StartError};
 use crate::driver::NodeOptions;
+use crate::driver::start::{Resumed, StartError, resume};
 use crate::engine::{GroupId, MAIN_LOG};
 use crate::messages::client::Reply;
 use crate::node::application::channels::{AppChannelService, AppChannels};
 use crate::node::identity::node_record::{self, NodeRecord, StartNonces};
-use crate::node::{Node, Output, Replica, APPLY_BATCH_BYTES};
+use crate::node::{APPLY_BATCH_BYTES, Node, Output, Replica};
+use crate::world::World;
 use crate::world::disk::Disk;
 use crate::world::machine::{Process, StorageImage};
 use crate::world::network::{MachineId, ProcessId};
 use crate::world::trace::hash_of;
-use crate::world::World;
 
 /// This empty file in the real data directory stands for the log on the simulated disk. So an application that moves
 /// or deletes its node's files finds an empty disk.

@@ -3,10 +3,10 @@
 use aioraft_io::transport::admin::client::{CallError, ToolCall};
 
 use super::{Host, HostedEvent};
-use crate::messages::admin::{AdminRequest, Answer};
 use crate::messages::NetworkEvent;
+use crate::messages::admin::{AdminRequest, Answer};
 use crate::node::admin::ToTool;
-use crate::world::clock::{Time, MS, SECOND};
+use crate::world::clock::{MS, SECOND, Time};
 use crate::world::network::MachineId;
 use crate::world::{ScheduledEvent, World};
 

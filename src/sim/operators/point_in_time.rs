@@ -9,19 +9,19 @@ use fastrand::Rng;
 
 use crate::checkers::event::MachineEvent;
 use crate::driver::point_in_time::roll_forward::{Base, PointInTime, PointInTimeError};
-use crate::engine::{ReplicatedState, MAIN_LOG};
+use crate::engine::{MAIN_LOG, ReplicatedState};
 use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog};
 use crate::messages::admin::{Problem, ProblemKind};
 use crate::node::Node;
-use crate::plan::{pick, Plan};
+use crate::plan::{Plan, pick};
 use crate::storage::snapshot::SnapshotFile;
-use crate::storage::{tail, OpenLog, Retention};
+use crate::storage::{OpenLog, Retention, tail};
 use crate::transport::admin::client::CallError;
 use crate::transport::admin::log::{GroupLog, LogSource};
 use crate::workloads::application_state::ApplicationState;
 use crate::workloads::objects::decode;
-use crate::world::network::ProcessId;
 use crate::world::World;
+use crate::world::network::ProcessId;
 
 /// How many bases the operator keeps.
 const BASES_MAX: usize = 4;

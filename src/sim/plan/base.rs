@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::faults::{scheduled, Crash, Fault, Forgery, ScheduledFault, Target};
+use super::faults::{Crash, Fault, Forgery, ScheduledFault, Target, scheduled};
 use super::membership::draw_bootstrap_faults;
-use super::{pick, Plan, FAULTS_END_AT, THINK_MAX};
+use super::{FAULTS_END_AT, Plan, THINK_MAX, pick};
 use crate::node::{AdminFrom, Tuning};
 use crate::workloads::groups::PAUSE;
-use crate::world::clock::{Time, MS, SECOND};
+use crate::world::clock::{MS, SECOND, Time};
 use crate::world::costs::Bandwidth;
 
 const FORGERIES: [Forgery; 6] = [

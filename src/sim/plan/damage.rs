@@ -2,8 +2,8 @@
 
 use fastrand::Rng;
 
-use super::faults::{scheduled, Damage, DamagedFile, Fault, Target};
-use super::{pick, Plan, FAULTS_END_AT};
+use super::faults::{Damage, DamagedFile, Fault, Target, scheduled};
+use super::{FAULTS_END_AT, Plan, pick};
 use crate::world::clock::{MS, SECOND};
 
 impl Plan {

@@ -2,12 +2,12 @@
 
 use fastrand::Rng;
 
-use super::faults::{scheduled, Fault};
+use super::faults::{Fault, scheduled};
 use super::leadership::add_transfers;
 use super::membership::{draw_faults_between_stages, draw_split_bootstrap};
-use super::{pick, Plan, FAULTS_END_AT, THINK_MAX};
+use super::{FAULTS_END_AT, Plan, THINK_MAX, pick};
 use crate::workloads::groups::BUSY_PAUSE;
-use crate::world::clock::{Time, MS, SECOND};
+use crate::world::clock::{MS, SECOND, Time};
 
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still

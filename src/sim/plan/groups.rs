@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::faults::{scheduled, Crash, Fault, Target};
-use super::{pick, Plan, FAULTS_END_AT};
+use super::faults::{Crash, Fault, Target, scheduled};
+use super::{FAULTS_END_AT, Plan, pick};
 use crate::workloads::groups::PAUSE;
 use crate::world::clock::{MS, SECOND};
 

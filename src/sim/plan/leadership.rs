@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::faults::{scheduled, Fault, ScheduledFault, Target};
-use super::{pick, Plan, FAULTS_END_AT, LEADER_ELECTED_BY};
+use super::faults::{Fault, ScheduledFault, Target, scheduled};
+use super::{FAULTS_END_AT, LEADER_ELECTED_BY, Plan, pick};
 use crate::world::clock::{MS, SECOND};
 
 impl Plan {

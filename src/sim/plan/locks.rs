@@ -2,9 +2,9 @@
 
 use fastrand::Rng;
 
-use super::faults::{scheduled, Crash, Fault, Since, Target};
-use super::{pick, IdlePeriod, Plan, FAULTS_END_AT};
-use crate::world::clock::{ClientClock, Time, DRIFT_PPM_MAX, MS, SECOND};
+use super::faults::{Crash, Fault, Since, Target, scheduled};
+use super::{FAULTS_END_AT, IdlePeriod, Plan, pick};
+use crate::world::clock::{ClientClock, DRIFT_PPM_MAX, MS, SECOND, Time};
 
 impl Plan {
     /// Lets applications use locks. Each `Fault::Sleep` is replaced by a `Fault::Pause`: a clock that jumps while its

@@ -3,8 +3,8 @@
 use fastrand::Rng;
 
 use super::base::draw_fault;
-use super::faults::{scheduled, Crash, Fault, JoinId, PlannedChange, ScheduledFault, Since, Target};
-use super::{pick, Plan, FAULTS_END_AT};
+use super::faults::{Crash, Fault, JoinId, PlannedChange, ScheduledFault, Since, Target, scheduled};
+use super::{FAULTS_END_AT, Plan, pick};
 use crate::world::clock::{MS, SECOND};
 
 impl Plan {

@@ -27,11 +27,11 @@ use fastrand::Rng;
 
 pub use self::editions::EDITION;
 pub use self::faults::{
-    scheduled, Crash, Damage, DamagedFile, Fault, Forgery, JoinId, PlannedChange, ScheduledFault, Since, Target,
+    Crash, Damage, DamagedFile, Fault, Forgery, JoinId, PlannedChange, ScheduledFault, Since, Target, scheduled,
 };
 use super::operators::autoscaler::Scaling;
 use super::workloads::objects;
-use super::world::clock::{ClientClock, Time, MS, SECOND};
+use super::world::clock::{ClientClock, MS, SECOND, Time};
 use super::world::costs::Bandwidth;
 use super::world::network::MachineId;
 use crate::node::Tuning;

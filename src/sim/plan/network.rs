@@ -2,9 +2,9 @@
 
 use fastrand::Rng;
 
-use super::faults::{scheduled, Fault, Forgery, Target};
-use super::{pick, Plan, FAULTS_END_AT};
-use crate::world::clock::{Time, MS, SECOND};
+use super::faults::{Fault, Forgery, Target, scheduled};
+use super::{FAULTS_END_AT, Plan, pick};
+use crate::world::clock::{MS, SECOND, Time};
 
 impl Plan {
     /// Lets members send empty messages to each other again and again, so that leaders receive some, too.

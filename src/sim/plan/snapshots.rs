@@ -2,8 +2,8 @@
 
 use fastrand::Rng;
 
-use super::faults::{scheduled, Crash, Fault, Target};
-use super::{pick, Plan, COMMAND_BYTES, FAULTS_END_AT};
+use super::faults::{Crash, Fault, Target, scheduled};
+use super::{COMMAND_BYTES, FAULTS_END_AT, Plan, pick};
 use crate::world::clock::{MS, SECOND};
 
 impl Plan {

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use super::connections::{given_address, RemoteConnection};
+use super::connections::{RemoteConnection, given_address};
 use crate::app_channel::{Completion, InboxBatch, Status};
-use crate::client::{initial_status, Client, ClientSettings, Connection as _, DialError, LinkEvent, LinkId};
+use crate::client::{Client, ClientSettings, Connection as _, DialError, LinkEvent, LinkId, initial_status};
 use crate::engine::{GroupId, Now};
 use crate::messages::Address;
 use crate::node::ClockReading;
-use crate::world::clock::{Time, MS};
-use crate::world::network::{ConnectionId, MachineId, FIRST_REMOTE};
+use crate::world::clock::{MS, Time};
+use crate::world::network::{ConnectionId, FIRST_REMOTE, MachineId};
 use crate::world::{ScheduledEvent, World};
 
 /// An event of a remote client.

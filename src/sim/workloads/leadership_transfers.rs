@@ -7,9 +7,9 @@ use crate::checkers::event::MachineEvent;
 use crate::engine::Token;
 use crate::operators::membership::FIRST_TOKEN as FIRST_CHANGE_TOKEN;
 use crate::plan::Target;
-use crate::world::clock::{Time, SECOND};
-use crate::world::network::MachineId;
 use crate::world::World;
+use crate::world::clock::{SECOND, Time};
+use crate::world::network::MachineId;
 
 /// The token (a call's id) of the first call for a leadership transfer. Clients' calls have lower tokens.
 const FIRST_TOKEN: Token = 1 << 48;

@@ -6,14 +6,14 @@
 
 use crate::app_channel::{ReplayRequest, Request};
 use crate::engine::MAIN_LOG;
-use crate::messages::admin::groups::GroupOperation;
 use crate::messages::admin::Repair;
-use crate::operators::admin_tools::{request_for_group, ToolPurpose};
+use crate::messages::admin::groups::GroupOperation;
+use crate::operators::admin_tools::{ToolPurpose, request_for_group};
 use crate::plan::FAULTS_END_AT;
+use crate::world::World;
 use crate::world::clock::{MS, SECOND};
 use crate::world::machine::Application;
 use crate::world::network::ProcessId;
-use crate::world::World;
 
 impl World {
     /// At random, the application stores a check or takes a checkpoint, and an operator repairs one of the node's groups.

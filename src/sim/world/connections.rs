@@ -12,15 +12,15 @@ use std::rc::Rc;
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::clock::{Time, MS, SECOND};
+use super::clock::{MS, SECOND, Time};
 use super::costs::packet_bytes;
 use super::machine::Process;
-use super::network::{event_of_packet, ConnectionId, MachineId, Packet, ProcessId, ACCEPTOR, DIALLER};
+use super::network::{ACCEPTOR, ConnectionId, DIALLER, MachineId, Packet, ProcessId, event_of_packet};
 use super::round::fingerprint;
 use super::{ScheduledEvent, World};
 use crate::checkers::event::MachineEvent;
 use crate::engine::NodeId;
-use crate::messages::handshake::{check_peer, HandshakeOffer};
+use crate::messages::handshake::{HandshakeOffer, check_peer};
 use crate::messages::{Addresses, Hello, NetworkEvent, PeerAdmission as _, Refusal};
 use crate::mutants::{self, Mutant};
 
@@ -547,7 +547,9 @@ pub(crate) fn describe(packet: &Packet) -> String {
             let Message { term, log_term, index, commit, entries, reject, .. } = &outgoing.message;
             let kind = outgoing.message.get_msg_type();
             let count = entries.len();
-            format!("{kind:?} term {term} log_term {log_term} index {index} commit {commit} entries {count} reject {reject}")
+            format!(
+                "{kind:?} term {term} log_term {log_term} index {index} commit {commit} entries {count} reject {reject}"
+            )
         }
         Packet::Forward(_, command) => format!("forwarded {:?}", command.header()),
         Packet::Reject(_, rejection) => format!("{rejection:?}"),

@@ -8,13 +8,13 @@ use std::time::Duration;
 use fastrand::Rng;
 use prost::Message as _;
 
-use super::clock::{Time, MS, SECOND};
+use super::clock::{MS, SECOND, Time};
 use super::machine::Process;
 use super::network::{MachineId, Packet};
 use super::{ScheduledEvent, World};
 use crate::checkers::event::{FinalLog, IdleWork, MachineEvent};
 use crate::engine::MAIN_LOG;
-use crate::plan::{pick, scheduled, Crash, Fault, IdlePeriod, Plan, Target, LAST_CALLS, LEADER_ELECTED_BY};
+use crate::plan::{Crash, Fault, IdlePeriod, LAST_CALLS, LEADER_ELECTED_BY, Plan, Target, pick, scheduled};
 use crate::storage::WriteBatch;
 
 /// How many commands the disks or the links of a loaded run can carry in a second. It is low, so that such a run takes

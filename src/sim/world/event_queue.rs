@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::clock::Time;
 use super::ScheduledEvent;
+use super::clock::Time;
 
 /// Bits for an index into `slots`: fewer than 2^24 events wait at the same time.
 const SLOT_BITS: u32 = 24;

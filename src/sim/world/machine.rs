@@ -11,7 +11,7 @@ use crate::app_channel::results::Results;
 use crate::app_channel::{Completion, Cursor, InboxBatch};
 use crate::driver::options::JoinOptions;
 use crate::driver::persister::{PersistReport, TaskBatch};
-use crate::engine::{EngineProgress, FollowerIndexes, GroupId, NodeId, SnapshotMarker, MAIN_LOG};
+use crate::engine::{EngineProgress, FollowerIndexes, GroupId, MAIN_LOG, NodeId, SnapshotMarker};
 use crate::faults::membership::KnownVoters;
 use crate::hosted::HostedNode;
 use crate::messages::{Addresses, NetworkEvent, Source};

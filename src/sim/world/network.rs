@@ -65,11 +65,7 @@ pub struct Connection {
 impl Connection {
     /// The end that belongs to this process.
     pub fn end_of(&self, pid: ProcessId) -> usize {
-        if self.ends[DIALLER] == pid {
-            DIALLER
-        } else {
-            ACCEPTOR
-        }
+        if self.ends[DIALLER] == pid { DIALLER } else { ACCEPTOR }
     }
 }
 

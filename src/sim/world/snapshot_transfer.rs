@@ -13,8 +13,8 @@ use crate::checkers::event::MachineEvent;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::NetworkEvent;
 use crate::mutants::{self, Mutant};
-use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 use crate::storage::StorageError;
+use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 
 impl World {
     /// Sends a snapshot to `message.to`.

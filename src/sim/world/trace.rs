@@ -1,6 +1,6 @@
 //! A record of what happened: a hash, on which two runs of one plan must agree, and on request a transcript.
 
-use super::clock::{Time, SECOND};
+use super::clock::{SECOND, Time};
 
 /// The record of a run.
 #[derive(Debug, Default)]

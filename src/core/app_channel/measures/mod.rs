@@ -4,5 +4,5 @@
 mod histogram;
 mod limits;
 
-pub use self::histogram::{Histogram, BOUNDS_NS};
-pub use self::limits::{Limit, LimitCounters, Refusals, LIMITS};
+pub use self::histogram::{BOUNDS_NS, Histogram};
+pub use self::limits::{LIMITS, Limit, LimitCounters, Refusals};

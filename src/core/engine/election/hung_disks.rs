@@ -9,7 +9,7 @@
 use raft::StateRole;
 
 use super::leader_state::SlowWrite;
-use crate::engine::{Engine, NodeId, HUNG_WRITE_ELECTION_TIMEOUTS};
+use crate::engine::{Engine, HUNG_WRITE_ELECTION_TIMEOUTS, NodeId};
 use crate::mutants::{self, Mutant};
 
 /// For how many election timeouts the other voters must have had the entries that the leader is still writing. If they

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use raft::StateRole;
 
-use crate::engine::{Engine, NodeId, MAIN_LOG};
+use crate::engine::{Engine, MAIN_LOG, NodeId};
 
 /// A follower cannot see a member catch up, and allows this many election timeouts for that.
 const CATCH_UP_TIMEOUTS: usize = 30;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use prost::Message as _;
 use raft::eraftpb::{Entry, HardState};
 
-use crate::engine::apply::replay_record::ReplayRecord;
 use crate::engine::GroupId;
+use crate::engine::apply::replay_record::ReplayRecord;
 use crate::messages::wire::OutgoingMessage;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::{self, SnapshotName};

@@ -4,8 +4,8 @@
 //! A *read barrier* is a call that waits for a read index. All barriers that wait share the next round. The
 //! `mutants::on` branches are deliberate bugs, which only tests switch on.
 
-use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
 
 use super::rounds::remove_request_number;
 use crate::engine::apply::cluster_time::Now;

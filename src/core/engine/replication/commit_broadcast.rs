@@ -8,11 +8,11 @@
 
 use std::ops::RangeInclusive;
 
-use raft::{RawNode, StateRole, INVALID_INDEX};
+use raft::{INVALID_INDEX, RawNode, StateRole};
 
+use crate::engine::NodeId;
 use crate::engine::apply::cluster_time::Now;
 use crate::engine::log::view::LogView;
-use crate::engine::NodeId;
 
 /// The delay of a commit index.
 const DELAY_NS: u64 = 1_000_000;

@@ -13,8 +13,8 @@ use raft::{Progress, ProgressState, RawNode, StateRole};
 
 use super::batches;
 use super::route_changes::RouteChanges;
-use crate::engine::log::view::LogView;
 use crate::engine::NodeId;
+use crate::engine::log::view::LogView;
 use crate::mutants::{self, Mutant};
 
 /// Passes a peer's message to raft-rs.

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use raft::{Progress, ProgressState, RawNode, StateRole};
 
-use crate::engine::log::view::LogView;
 use crate::engine::NodeId;
+use crate::engine::log::view::LogView;
 
 /// The progress of a follower whose appends are held back.
 #[derive(Debug)]

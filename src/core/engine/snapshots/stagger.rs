@@ -4,7 +4,7 @@
 //! node's event loop, and then no node would be free to answer. So each node has a *phase*: a fraction of the interval
 //! between two snapshots, by which its own are shifted.
 
-use crate::engine::{NodeId, BOOTSTRAP};
+use crate::engine::{BOOTSTRAP, NodeId};
 
 /// The fractional part of the golden ratio, in 64 bits. However many of its multiples are taken in a row, they are
 /// spread almost evenly. So a node needs only its id, and keeps its phase when the members change.

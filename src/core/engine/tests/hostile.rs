@@ -1,7 +1,7 @@
 //! Messages that a broken, wiped or hostile peer can send. raft-rs 0.7 would panic or lose track of a peer's log, so
 //! the engine refuses them.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, MessageType};

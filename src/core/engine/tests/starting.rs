@@ -2,8 +2,8 @@
 
 use raft::eraftpb::{Entry, EntryType, MessageType};
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::storage::{LogReader, StorageError};

@@ -62,7 +62,7 @@ impl ClientList {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::admin::{encode_response, Answer, Response};
+    use crate::messages::admin::{Answer, Response, encode_response};
 
     #[test]
     fn a_long_list_is_truncated_and_connected_clients_come_first() {

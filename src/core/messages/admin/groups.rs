@@ -3,7 +3,7 @@
 use prost::Message;
 
 use crate::engine::{GroupId, NodeId};
-use crate::messages::admin::{take_fitting, AdminOperation, ListLocks, ListedLock, Release, Repair};
+use crate::messages::admin::{AdminOperation, ListLocks, ListedLock, Release, Repair, take_fitting};
 
 /// Which groups to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -285,7 +285,7 @@ impl GroupList {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::admin::{encode_response, Answer, Response};
+    use crate::messages::admin::{Answer, Response, encode_response};
 
     #[test]
     fn the_list_is_truncated_where_an_answer_is_full() {

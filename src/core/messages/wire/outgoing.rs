@@ -3,12 +3,12 @@
 use std::mem::size_of;
 use std::sync::Arc;
 
-use prost::encoding::{encode_key, encode_varint, encoded_len_varint, key_len, WireType};
 use prost::Message as _;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use raft::eraftpb::{Entry, Message};
 
 use super::raft_messages::ENTRIES;
-use super::{decode_raft, put_message, size_of_message, Size, WireError};
+use super::{Size, WireError, decode_raft, put_message, size_of_message};
 
 /// Consecutive entries, encoded as the field `entries` of a [`Message`].
 #[derive(Debug)]

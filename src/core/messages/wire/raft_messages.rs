@@ -3,7 +3,7 @@
 //! prost copies a field of bytes into a new buffer, and from there into the field. So this module reads the fields that
 //! contain payloads, and leaves all others to prost.
 
-use prost::encoding::{decode_key, DecodeContext, WireType};
+use prost::encoding::{DecodeContext, WireType, decode_key};
 use prost::{DecodeError, Message as _};
 use raft::eraftpb::{Entry, Message};
 

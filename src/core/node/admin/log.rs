@@ -1,8 +1,8 @@
 //! Sends tools the committed entries of a log, as far back as it retains them. Reading wakes no hibernating group.
 
-use super::{refused, Purpose, ToolRequest};
-use crate::engine::{GroupId, Reader, BOOTSTRAP, MAIN_LOG};
-use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog, PAGE_BYTES, PAGE_ENTRIES_MAX};
+use super::{Purpose, ToolRequest, refused};
+use crate::engine::{BOOTSTRAP, GroupId, MAIN_LOG, Reader};
+use crate::messages::admin::log::{FindLog, LogPage, LogRange, PAGE_BYTES, PAGE_ENTRIES_MAX, ReadLog};
 use crate::messages::admin::{Answer, Problem};
 use crate::node::Node;
 use crate::storage::StorageError;

@@ -1,6 +1,6 @@
 //! What a node does about members that lack its state machine (rules D7 to D9). The engine holds the commands.
 
-use crate::engine::{MachineStage, NodeId, MAIN_LOG};
+use crate::engine::{MAIN_LOG, MachineStage, NodeId};
 use crate::messages::handshake::{MachinePresence, UpgradeFacts};
 use crate::node::{Node, Routes};
 

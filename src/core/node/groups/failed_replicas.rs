@@ -10,8 +10,8 @@ use std::time::Duration;
 use crate::app_channel::{Completion, DRIVER_TOKEN};
 use crate::engine::{CallEnd, GroupId, NodeId, Reader, Token};
 use crate::mutants::{self, Mutant};
-use crate::node::membership::OWN;
 use crate::node::Node;
+use crate::node::membership::OWN;
 
 /// The token of rebuilds.
 pub(in crate::node) const REBUILD_TOKEN: Token = DRIVER_TOKEN | 1 << 57;

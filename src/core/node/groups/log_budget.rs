@@ -93,11 +93,7 @@ pub(super) struct LogBudget {
 impl LogBudget {
     /// Whether a log of this size may grow. Short logs always may, because they do not cause the excess.
     pub fn capacity_for(&self, size: LogSize) -> LogCapacity {
-        if size.bytes > self.short_bytes {
-            self.capacity
-        } else {
-            LogCapacity::Free
-        }
+        if size.bytes > self.short_bytes { self.capacity } else { LogCapacity::Free }
     }
 
     /// Sets the backpressure on the longer logs. From 5/4 of the budget (`Tight`), leaders let commands wait. From 6/4

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use super::stall_advice::{advice_for, describe_migration};
 use crate::app_channel::{ActivitySample, Pause, Work};
-use crate::engine::apply::replay_record::Stop;
 use crate::engine::NodeId;
+use crate::engine::apply::replay_record::Stop;
 use crate::ids::{GroupId, MAIN_LOG};
-use crate::messages::wire::printable;
 use crate::messages::MigrationReport;
+use crate::messages::wire::printable;
 use crate::mutants::{self, Mutant};
 use crate::node::groups::status::health::label;
 use crate::node::{Node, Routes};

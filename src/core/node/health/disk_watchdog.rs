@@ -3,7 +3,7 @@
 //! All groups of a node share one log, so the node watches its disk for all of them. It notices a hang only when it
 //! has something to write.
 
-use crate::engine::{Engine, NodeId, HUNG_WRITE_ELECTION_TIMEOUTS};
+use crate::engine::{Engine, HUNG_WRITE_ELECTION_TIMEOUTS, NodeId};
 use crate::node::Node;
 
 /// This node's writes that are not durable yet. Time counts in ticks, which stand still while the process is suspended.

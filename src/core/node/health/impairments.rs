@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use super::partial_partitions::PartialPartitions;
 use crate::engine::{Engine, ImpairedMember, NodeId, Recovery};
-use crate::messages::wire::printable;
 use crate::messages::ReplicaHealth;
+use crate::messages::wire::printable;
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Routes};
 

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::peer_admission::Members;
-use crate::engine::membership::bootstrap::{BootstrapReport, BootstrapStage, ClusterMismatch};
 use crate::engine::NodeId;
+use crate::engine::membership::bootstrap::{BootstrapReport, BootstrapStage, ClusterMismatch};
 use crate::ids::WHOLE_LOG;
 use crate::messages::Source;
 use crate::mutants::{self, Mutant};

@@ -113,10 +113,6 @@ impl Node {
         let has_unused_files = self.snapshot_files.has_unused;
         let is_settled = !self.closing.has_begun() && self.has_reported_durable() && !has_unused_files;
         let is_formed = self.members.borrow().bootstrap.is_formed();
-        if is_settled && is_formed {
-            self.replica.engine.idle_ticks().min(self.groups.idle_ticks()) as u32
-        } else {
-            0
-        }
+        if is_settled && is_formed { self.replica.engine.idle_ticks().min(self.groups.idle_ticks()) as u32 } else { 0 }
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of how settings fit the disk.
 
-use super::{short_timeouts, Tuning};
+use super::{Tuning, short_timeouts};
 
 #[test]
 fn a_small_volume_has_a_small_log() {

@@ -250,7 +250,9 @@ fn a_former_group_host_is_not_a_voter_and_can_rejoin_only_with_the_same_director
     let two = conf(&[1, 2], &[]);
     assert!(members.plan(&two, &withdraw).unwrap().is_noop);
     assert!(refusal_reason(&members, &two, &[Change::Promote(3)]).contains("not a member yet"));
-    assert!(refusal_reason(&members, &two, &[Change::PlacementVersion(8), add(3, 30)]).contains("have moved meanwhile"));
+    assert!(
+        refusal_reason(&members, &two, &[Change::PlacementVersion(8), add(3, 30)]).contains("have moved meanwhile")
+    );
     let other_directory = refusal_reason(&members, &two, &[Change::AddLearner { id: 3, member: member(31) }]);
     assert!(other_directory.contains("another data directory"), "a new directory lacks its votes: {other_directory}");
     let plan = members.plan(&two, &[Change::PlacementVersion(11), add(3, 30)]).unwrap();

@@ -1,6 +1,6 @@
 //! Tests of the threads that write snapshot files.
 
-use std::sync::mpsc::{channel, Receiver, Sender};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use super::*;

@@ -111,14 +111,16 @@ impl Channel {
 
     /// Sends the unsent bytes, and waits until the node has read them.
     pub async fn disconnect(mut self) {
-        poll_fn(|context| loop {
-            let (_, polled) = self.poll(true, context);
-            if self.queued_bytes == 0 {
-                self.connection.borrow_mut().send_goodbye(self.id);
-            }
-            match std::task::ready!(polled) {
-                LinkEvent::Ended(_) => return Poll::Ready(()),
-                LinkEvent::Received | LinkEvent::Written => drop(self.next_answers()),
+        poll_fn(|context| {
+            loop {
+                let (_, polled) = self.poll(true, context);
+                if self.queued_bytes == 0 {
+                    self.connection.borrow_mut().send_goodbye(self.id);
+                }
+                match std::task::ready!(polled) {
+                    LinkEvent::Ended(_) => return Poll::Ready(()),
+                    LinkEvent::Received | LinkEvent::Written => drop(self.next_answers()),
+                }
             }
         })
         .await;

@@ -3,21 +3,21 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::future::{poll_fn, Future as _};
+use std::future::{Future as _, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tokio::time::{sleep_until, Instant};
+use tokio::time::{Instant, sleep_until};
 
 use super::channel::ChannelQueues;
-use crate::client::{ReachedNode, HEARTBEATS_PER_TIMEOUT};
-use crate::messages::client::channels::{decode_credit, ChannelId, NO_CHANNEL};
+use crate::client::{HEARTBEATS_PER_TIMEOUT, ReachedNode};
+use crate::messages::client::channels::{ChannelId, NO_CHANNEL, decode_credit};
 use crate::messages::client::{ANSWERS_BYTES_MAX, FRAME_BYTES_SOFT_MAX};
 use crate::messages::handshake::decode_refusal;
-use crate::messages::wire::{printable, FrameKind, WireError};
+use crate::messages::wire::{FrameKind, WireError, printable};
 use crate::system::panics::supervised;
 use crate::transport::client::duplex::Duplex;
 
@@ -251,14 +251,16 @@ impl SharedConnection {
 /// The task of a connection.
 async fn run(connection: Rc<RefCell<SharedConnection>>) {
     let mut timer = pin!(sleep_until(Instant::now()));
-    let reason = poll_fn(|context| loop {
-        match connection.borrow_mut().poll(context) {
-            Err(reason) => return Poll::Ready(reason),
-            Ok(None) => return Poll::Pending,
-            Ok(Some(at)) if at != timer.deadline() => timer.as_mut().reset(at),
-            Ok(Some(_)) => {}
+    let reason = poll_fn(|context| {
+        loop {
+            match connection.borrow_mut().poll(context) {
+                Err(reason) => return Poll::Ready(reason),
+                Ok(None) => return Poll::Pending,
+                Ok(Some(at)) if at != timer.deadline() => timer.as_mut().reset(at),
+                Ok(Some(_)) => {}
+            }
+            std::task::ready!(timer.as_mut().poll(context));
         }
-        std::task::ready!(timer.as_mut().poll(context));
     })
     .await;
     let mut connection = connection.borrow_mut();

@@ -8,9 +8,9 @@ use std::rc::{Rc, Weak};
 
 use tokio::sync::OnceCell;
 
+use super::Dialled;
 use super::channel::Channel;
 use super::connection::SharedConnection;
-use super::Dialled;
 use crate::client::{DialError, ReachedNode};
 use crate::messages::Address;
 use crate::transport::client::dialer::ClientDialer;

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use super::Driver;
 use crate::app_channel::{CallEnd, Completion, Failure, URGENT_TOKEN};
 use crate::engine::{GroupId, NodeId};
-use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
-use crate::system::descriptors::{is_caused_by_shortage, REMEDY};
+use crate::storage::snapshot::SnapshotName;
+use crate::system::descriptors::{REMEDY, is_caused_by_shortage};
 
 /// The restores of each group whose files are not open yet, oldest first.
 pub(super) type PendingRestores = BTreeMap<GroupId, VecDeque<PendingRestore>>;

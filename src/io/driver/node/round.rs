@@ -4,7 +4,7 @@
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{clock_reading, Driver, Stop};
+use super::{Driver, Stop, clock_reading};
 use crate::app_channel::Completion;
 use crate::driver::captures;
 use crate::engine::{GroupId, SnapshotMarker};

@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-use super::{records, SEQUENCE_GROUP};
+use super::{SEQUENCE_GROUP, records};
 use crate::ids::GroupId;
 
 /// The length of a batch's header, after which its block of entries begins.

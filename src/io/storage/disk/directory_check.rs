@@ -9,11 +9,11 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use super::files::LogFiles;
 use super::SNAPSHOTS_DIR;
-use crate::storage::file_error;
-use crate::storage::snapshot::{complete_file_name, SnapshotName};
+use super::files::LogFiles;
 use crate::storage::StorageError;
+use crate::storage::file_error;
+use crate::storage::snapshot::{SnapshotName, complete_file_name};
 use crate::system::files::FileId;
 
 /// Changes of a directory within this time can get the same modification time.

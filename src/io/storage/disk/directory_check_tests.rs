@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use prost::Message as _;
 
-use super::tests::{copy_dir, newest_log_file, write_small, SMALL};
+use super::tests::{SMALL, copy_dir, newest_log_file, write_small};
 use super::*;
-use crate::storage::snapshot::{complete_file_name, Head, SnapshotForm, SNAPSHOT_RECORD_KEY};
-use crate::storage::{conformance, GroupWrite, LogWriter};
+use crate::storage::snapshot::{Head, SNAPSHOT_RECORD_KEY, SnapshotForm, complete_file_name};
+use crate::storage::{GroupWrite, LogWriter, conformance};
 
 const CHECKED: LogOptions = LogOptions { presence_period: Some(Duration::ZERO), guard_interval_factor: 0, ..SMALL };
 

@@ -12,7 +12,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::num::NonZeroU64;
 use std::ops::{Range, RangeInclusive};
 
-use super::batch_items::{batch_len, BatchItems, Item, HEADER_LEN};
+use super::batch_items::{BatchItems, HEADER_LEN, Item, batch_len};
 use super::directory::FileQueue;
 use super::retention;
 use crate::ids::{GroupId, MAIN_LOG};

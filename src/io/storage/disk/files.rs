@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::{Range, RangeInclusive};
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -28,14 +28,14 @@ use std::time::SystemTime;
 use parking_lot::{Mutex, RwLock};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
-use super::directory::{file_name, header_len, parse_name, FileQueue};
+use super::directory::{FileQueue, file_name, header_len, parse_name};
 use super::entry_offsets::{FileKey, Places};
 use super::guard::{Guard, GuardFile};
-use super::preallocation::{ZerosAhead, ZEROS};
+use super::preallocation::{ZEROS, ZerosAhead};
 use super::reclaimer::{PurgedFile, Reclaimer};
-use super::reserve::{is_disk_full, Reserve};
+use super::reserve::{Reserve, is_disk_full};
 use crate::ids::GroupId;
-use crate::storage::{file_error, GroupState, StorageError};
+use crate::storage::{GroupState, StorageError, file_error};
 use crate::system::descriptors;
 use crate::system::files::{Directory, FileExt, FileId};
 

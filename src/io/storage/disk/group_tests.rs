@@ -2,7 +2,7 @@
 
 use super::directory::file_name;
 use super::faults::DiskFaults;
-use super::tests::{crash_copy, open_small, purge_as_earlier_release, SMALL};
+use super::tests::{SMALL, crash_copy, open_small, purge_as_earlier_release};
 use super::*;
 use crate::storage::conformance::{batch, entries, truncated};
 use crate::storage::{GroupWrite, LogReader, LogWriter, WriteBatch};

@@ -24,8 +24,8 @@ use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 
 use super::directory;
-use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::storage::file_error;
 use crate::system::files::FileExt;
 
 const MAGIC: &[u8; 8] = b"aioguard";

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::files::LogFiles;
 use super::LogOptions;
+use super::files::LogFiles;
 use crate::storage::StorageError;
 
 /// When the guard was last updated, and how long that took.

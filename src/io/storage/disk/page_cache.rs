@@ -8,9 +8,9 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use super::directory::{file_name, FileQueue, Listing};
-use crate::storage::file_error;
+use super::directory::{FileQueue, Listing, file_name};
 use crate::storage::StorageError;
+use crate::storage::file_error;
 use crate::system::files::SYNC_NEEDS_WRITE_ACCESS;
 
 #[cfg(test)]

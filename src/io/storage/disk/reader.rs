@@ -9,9 +9,9 @@ use raft_engine::Error;
 use super::entry_offsets::Place;
 use super::files;
 use super::store::LogStore;
-use super::stored_entry::{read_entry, Entries, StoredEntry};
+use super::stored_entry::{Entries, StoredEntry, read_entry};
 use crate::ids::GroupId;
-use crate::storage::{file_error, ByteLimit, LogReader, StorageError};
+use crate::storage::{ByteLimit, LogReader, StorageError, file_error};
 
 /// How many entries are requested at once. raft-engine allocates 72 bytes for each requested entry, even for entries
 /// beyond the byte limit.

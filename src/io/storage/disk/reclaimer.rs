@@ -15,8 +15,8 @@ use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::monitor::Monitor;
-use crate::storage::{file_error, StorageError};
-use crate::system::files::{is_unlinked, Directory};
+use crate::storage::{StorageError, file_error};
+use crate::system::files::{Directory, is_unlinked};
 
 /// How much of a log file is freed at once.
 const STEP_BYTES: u64 = 4 << 20;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::directory::file_name;
 use super::faults::DiskFaults;
-use super::tests::{crash_copy, open_small, SMALL};
+use super::tests::{SMALL, crash_copy, open_small};
 use super::*;
 use crate::storage::conformance::{batch, entries};
 use crate::storage::snapshot::{Head, SnapshotForm};

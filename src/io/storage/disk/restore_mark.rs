@@ -6,8 +6,8 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use super::{directory, reserve, SNAPSHOTS_DIR};
-use crate::storage::{file_error, StorageError};
+use super::{SNAPSHOTS_DIR, directory, reserve};
+use crate::storage::{StorageError, file_error};
 
 const FILE_NAME: &str = "RESTORED";
 

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use super::entry_offsets::FileKey;
 use super::retention::Retained;
-use super::tests::{crash_copy, SMALL};
+use super::tests::{SMALL, crash_copy};
 use super::*;
 use crate::storage::conformance::{batch, entries, truncated};
 use crate::storage::{GroupWrite, LogReader, LogWriter};
@@ -40,10 +40,9 @@ fn noise(index: u64) -> Vec<u8> {
 fn readable_after(reader: &DiskReader, last: u64) -> u64 {
     let (start, _) = reader.retained_after(1).unwrap();
     let read = reader.entries(1, start + 1, last + 1, u64::MAX).unwrap();
-    assert!(read
-        .iter()
-        .map(|entry| (entry.index, entry.data.clone()))
-        .eq((start + 1..=last).map(|it| (it, noise(it)))));
+    assert!(
+        read.iter().map(|entry| (entry.index, entry.data.clone())).eq((start + 1..=last).map(|it| (it, noise(it))))
+    );
     assert!(start == 0 || matches!(reader.entries(1, start, last, 0), Err(StorageError::Compacted { .. })));
     start
 }

@@ -7,10 +7,10 @@ use std::path::Path;
 use prost::Message;
 use raft::eraftpb::HardState;
 
-use super::tests::{crash_copy, log_contents, newest_log_file, open_small, write_small, SMALL};
+use super::tests::{SMALL, crash_copy, log_contents, newest_log_file, open_small, write_small};
 use super::*;
 use crate::storage::conformance::{batch, entries, truncated};
-use crate::storage::snapshot::{snapshot_name, Head, SnapshotFile, SnapshotForm, SnapshotName, SNAPSHOT_RECORD_KEY};
+use crate::storage::snapshot::{Head, SNAPSHOT_RECORD_KEY, SnapshotFile, SnapshotForm, SnapshotName, snapshot_name};
 use crate::storage::{GroupWrite, LogReader, LogWriter, WriteBatch};
 
 /// The batch of an installation, or of a compaction after this node's own snapshot.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::block_cache;
 use super::directory::DataDirLock;
 use super::files::LogFiles;
 use crate::ids::GroupId;
-use crate::storage::{file_error, StorageError};
+use crate::storage::{StorageError, file_error};
 use crate::system::descriptors;
 use crate::system::files::Directory;
 use crate::system::panics::message_of;

@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::directory::{self, file_name, FileQueue, Listing};
+use super::directory::{self, FileQueue, Listing, file_name};
 use super::files::LogFiles;
 use super::guard::{Guard, GuardFile};
 use super::reader::DiskReader;
 use super::store::LogStore;
 use super::{
-    check_files, check_sequences, check_tail, open_engine, page_cache, read_records, read_sequence,
-    truncate_torn_batches, LogOptions,
+    LogOptions, check_files, check_sequences, check_tail, open_engine, page_cache, read_records, read_sequence,
+    truncate_torn_batches,
 };
 use crate::ids::GroupId;
 use crate::storage::file_error;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::directory::file_name;
-use super::tests::{crash_copy, newest_log_file, open_small, write_small, SMALL};
+use super::tests::{SMALL, crash_copy, newest_log_file, open_small, write_small};
 use super::*;
 use crate::storage::conformance::{batch, entries, truncated};
 use crate::storage::{LogReader, LogWriter, WriteBatch};

@@ -27,7 +27,7 @@ use std::path::Path;
 pub use self::bare_state::of_bare_state;
 pub use self::contents::MissingGroups;
 pub use self::path::check_backup_path;
-pub use self::reader::{cluster_of, open, Backup};
+pub use self::reader::{Backup, cluster_of, open};
 pub use self::writer::{BackupSummary, BackupWriter, FileWriter};
 use crate::storage::StorageError;
 

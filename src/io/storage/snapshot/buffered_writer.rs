@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use super::folder::Blob;
 use super::space::Allowance;
-use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::storage::file_error;
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// The most bytes written between two syncs of the file. This keeps the last sync short. It also keeps syncs of the log
@@ -120,11 +120,7 @@ impl BufferedWriter {
 }
 
 fn next_sync_bytes(sync_bytes: u64, took: Duration) -> u64 {
-    if took > SLOW_SYNC {
-        (2 * sync_bytes).min(SYNC_BYTES)
-    } else {
-        sync_bytes
-    }
+    if took > SLOW_SYNC { (2 * sync_bytes).min(SYNC_BYTES) } else { sync_bytes }
 }
 
 fn write_at(

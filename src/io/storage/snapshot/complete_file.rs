@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::folder::Blob;
-use super::format::{self, PieceKind, END_LEN};
+use super::format::{self, END_LEN, PieceKind};
 use super::piece_reader::PieceReader;
 use super::{Head, SnapshotFile, SnapshotName};
-use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::storage::file_error;
 
 /// The open file.
 pub(super) struct CompleteFile {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 
-use crate::storage::disk::{free_bytes, DataDirLock, Reclaimer};
-use crate::system::files::{sync_directory, FileExt};
+use crate::storage::disk::{DataDirLock, Reclaimer, free_bytes};
+use crate::system::files::{FileExt, sync_directory};
 
 /// A directory.
 pub(crate) trait Folder: Send + Sync {

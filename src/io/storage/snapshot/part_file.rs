@@ -4,15 +4,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::SnapshotName;
 use super::file_name::FileName;
 use super::folder::Blob;
-use super::space::{needed_bytes, Allowance};
+use super::space::{Allowance, needed_bytes};
 use super::store::StoreState;
-use super::SnapshotName;
 use crate::ids::GroupId;
+use crate::storage::StorageError;
 use crate::storage::disk::if_exists;
 use crate::storage::file_error;
-use crate::storage::StorageError;
 use crate::system::files::SYNC_NEEDS_WRITE_ACCESS;
 
 /// Exclusive access to a `.part` file. Until this is dropped, no other writer can open the file, and

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use super::folder::Blob;
 use super::format::{Damage, Parser, Piece};
-use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::storage::file_error;
 
 const READ_BYTES: usize = 256 << 10;
 

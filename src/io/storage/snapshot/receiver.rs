@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use super::buffered_writer::BufferedWriter;
-use super::complete_file::{is_head_of, CompleteFile};
+use super::complete_file::{CompleteFile, is_head_of};
 use super::file_name::FileName;
 use super::folder::Blob;
 use super::format::{Parser, PieceKind};
 use super::part_file::PartFile;
 use super::piece_reader::{PieceReader, ReadError};
 use super::{SnapshotFile, SnapshotName, SnapshotReceiver};
-use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::storage::file_error;
 
 /// Writes a received snapshot to its file. Each piece of the file is written only after its checksum was verified. If
 /// the receiver is dropped before it has finished, the file stays for the next attempt, which checks the pieces again.

@@ -18,8 +18,8 @@ use super::writer::Writer;
 use super::{DiskFolder, MemoryFolder};
 use super::{Head, SnapshotFile, SnapshotName, SnapshotReceiver, SnapshotStore, SnapshotWriter};
 use crate::ids::GroupId;
-use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::storage::file_error;
 
 /// The store. Open files, writers and receivers can outlive it.
 pub struct FolderStore(Arc<StoreState>);

@@ -8,8 +8,8 @@ use super::folder::{DiskFolder, Folder};
 use super::store::FolderStore;
 use super::{Head, SnapshotName, SnapshotStore};
 use crate::ids::GroupId;
-use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::storage::file_error;
 
 /// Whether a file is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use super::file_name::FileName;
 use super::format::{Encoder, META_BYTES_MAX};
 use super::part_file::PartFile;
 use super::{Head, SnapshotFile, SnapshotWriter};
-use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::storage::file_error;
 
 /// Writes one snapshot file. If the writer is dropped before it has finished, the file is removed.
 pub(super) struct Writer {

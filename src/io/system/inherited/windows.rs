@@ -4,7 +4,7 @@ use std::io;
 use std::os::windows::io::AsRawSocket;
 use std::path::{Path, PathBuf};
 
-use windows_sys::Win32::Foundation::{SetHandleInformation, HANDLE, HANDLE_FLAG_INHERIT};
+use windows_sys::Win32::Foundation::{HANDLE, HANDLE_FLAG_INHERIT, SetHandleInformation};
 
 /// A descriptor, with the device and the inode of its file.
 pub type OpenFile = (i32, (u64, u64));

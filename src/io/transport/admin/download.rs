@@ -4,14 +4,14 @@
 
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::engine::snapshot::Meta;
 use crate::messages::admin::{AdminOperation, Answer, GroupFile, Problem, ProblemKind, Response};
-use crate::storage::snapshot::backup::{check_backup_path, BackupError, BackupSummary, BackupWriter};
 use crate::storage::snapshot::SnapshotFile;
-use crate::transport::admin::client::{mismatched_answer, CallError, ToolCall, ToolConnection};
+use crate::storage::snapshot::backup::{BackupError, BackupSummary, BackupWriter, check_backup_path};
+use crate::transport::admin::client::{CallError, ToolCall, ToolConnection, mismatched_answer};
 use crate::transport::admin::group_downloads::GroupDownloads;
 use crate::transport::peer::peers::Peers;
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicBool;
 
-use super::client::{mismatched_answer, CallError, ToolCall};
+use super::client::{CallError, ToolCall, mismatched_answer};
 use crate::messages::admin::groups::{Filter, GroupList, ListGroups, ListedGroup};
 use crate::messages::admin::{AdminOperation, Answer};
 

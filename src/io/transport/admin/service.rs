@@ -7,24 +7,24 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::io::{split, AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
-use tokio::time::{sleep_until, timeout, Instant};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::app_channel::measures::Limit;
+use crate::messages::NetworkEvent;
 use crate::messages::admin::{
-    decode_request, encode_response, AdminOperation, Answer, Problem, ProblemKind, Response, REQUEST_BYTES_MAX,
+    AdminOperation, Answer, Problem, ProblemKind, REQUEST_BYTES_MAX, Response, decode_request, encode_response,
 };
 use crate::messages::handshake::{Refusal, RefusalCode, Role};
 use crate::messages::wire::{FrameKind, WireError};
-use crate::messages::NetworkEvent;
 use crate::transport::common::sockets::configure_for_files;
-use crate::transport::framing::frames::{read_frame, FrameError};
-use crate::transport::handshake::io::{linger, send_refusal, Handshake};
+use crate::transport::framing::frames::{FrameError, read_frame};
+use crate::transport::handshake::io::{Handshake, linger, send_refusal};
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::issuer::{wait_until_removed, Issuer};
-use crate::transport::tls::stream::{send, MaybeTlsStream};
+use crate::transport::tls::issuer::{Issuer, wait_until_removed};
+use crate::transport::tls::stream::{MaybeTlsStream, send};
 
 #[derive(Default)]
 pub(in crate::transport) struct Tools {
@@ -238,7 +238,7 @@ impl Tool {
         match header.kind {
             FrameKind::AdminRequest => {}
             FrameKind::Goodbye | FrameKind::Refuse => {
-                return Err(ToolEnd::Closed("it has closed the connection".into()))
+                return Err(ToolEnd::Closed("it has closed the connection".into()));
             }
             other => return Err(WireError::Unexpected(other).into()),
         }

@@ -9,12 +9,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::client::ReachedNode;
+use crate::messages::Address;
 use crate::messages::handshake::RefusalCode;
 use crate::messages::wire::FrameKind;
-use crate::messages::Address;
 use crate::system::blocking;
 use crate::transport::client::duplex::{ClientStream, Duplex};
-use crate::transport::client::handshake::{handshake_with_host, ClientHandshakeError};
+use crate::transport::client::handshake::{ClientHandshakeError, handshake_with_host};
 use crate::transport::client::socket;
 use crate::transport::common::resolve::look_up;
 use crate::transport::common::sockets::{configure, connect};

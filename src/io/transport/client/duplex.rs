@@ -6,17 +6,17 @@
 
 use std::future::Future;
 use std::io;
-use std::pin::{pin, Pin};
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::messages::client::channels::ChannelId;
-use crate::messages::client::{Reply, FRAME_BYTES_SOFT_MAX};
-use crate::messages::handshake::{encode_refusal, Refusal};
-use crate::messages::wire::{begin, end, FrameKind, Header, WireError, HEADER_LEN};
+use crate::messages::client::{FRAME_BYTES_SOFT_MAX, Reply};
+use crate::messages::handshake::{Refusal, encode_refusal};
+use crate::messages::wire::{FrameKind, HEADER_LEN, Header, WireError, begin, end};
 use crate::transport::framing::backlog::Backlog;
-use crate::transport::framing::read_buffer::{free_if_large, ReadBuffer, CLIENT_CAPACITY_MAX};
+use crate::transport::framing::read_buffer::{CLIENT_CAPACITY_MAX, ReadBuffer, free_if_large};
 
 /// The free space in the buffer for the first read.
 const READ_BYTES_MIN: usize = 8 << 10;

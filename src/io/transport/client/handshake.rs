@@ -4,13 +4,13 @@
 use std::io;
 
 use crate::messages::handshake::{
-    check_non_node, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal,
-    HandshakeOffer, Hello, PeerAdmission, Refusal, Role,
+    HandshakeOffer, Hello, PeerAdmission, Refusal, Role, check_non_node, decode_answer, decode_offer, decode_refusal,
+    encode_confirm, encode_offer, encode_refusal,
 };
 use crate::messages::wire::{FrameKind, WireError};
 use crate::transport::client::duplex::ClientStream;
 use crate::transport::common::process::OwnMark;
-use crate::transport::framing::frames::{read_handshake, FrameError};
+use crate::transport::framing::frames::{FrameError, read_handshake};
 use crate::transport::handshake::io::Handshake;
 use crate::transport::tls::certificate::Rights;
 use crate::transport::tls::secure::TlsHandshakeError;

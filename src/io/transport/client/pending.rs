@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::messages::client::channels::WINDOW_BYTES;
-use crate::messages::client::{read_requests, ClientRead, ClientRequest, Reply, DEFERRED_BIT, REQUEST_WEIGHT};
+use crate::messages::client::{ClientRead, ClientRequest, DEFERRED_BIT, REQUEST_WEIGHT, Reply, read_requests};
 use crate::messages::wire::WireError;
 
 /// A channel is full while its unanswered stale queries have this many bytes. A client may send a command of an object

@@ -11,21 +11,21 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use tokio::sync::Notify;
-use tokio::time::{sleep_until, timeout, Instant};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::channels::Channels;
 use crate::app_channel::measures::Limit;
+use crate::messages::NetworkEvent;
 use crate::messages::client::channels::{ChannelId, NO_CHANNEL};
-use crate::messages::client::{ReadFailure, Reply, ANSWERS_BYTES_MAX, FRAME_BYTES_SOFT_MAX};
+use crate::messages::client::{ANSWERS_BYTES_MAX, FRAME_BYTES_SOFT_MAX, ReadFailure, Reply};
 use crate::messages::handshake::{Refusal, RefusalCode};
 use crate::messages::wire::{FrameKind, WireError};
-use crate::messages::NetworkEvent;
 use crate::transport::client::duplex::{ClientStream, Duplex};
 use crate::transport::common::process::LocalProcess;
 use crate::transport::common::sockets::configure;
 use crate::transport::handshake::io::Handshake;
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::issuer::{wait_until_removed, Issuer};
+use crate::transport::tls::issuer::{Issuer, wait_until_removed};
 
 /// Why a closing node refuses new connections and channels.
 const CLOSING_REASON: &str = "this node is closing: connect to another one";

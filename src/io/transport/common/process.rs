@@ -10,7 +10,7 @@
 use std::fs::File;
 use std::time::Duration;
 
-use crate::messages::handshake::{ProcessMark, EXIT_WAIT};
+use crate::messages::handshake::{EXIT_WAIT, ProcessMark};
 
 /// The first backoff between two checks whether a process has exited. Each further backoff is twice as long.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
@@ -67,14 +67,14 @@ impl LocalProcess {
 
 #[cfg(target_os = "linux")]
 mod system {
-    use std::fs::{read_link, File};
+    use std::fs::{File, read_link};
     use std::os::fd::AsRawFd;
     use std::path::Path;
 
-    use rustix::event::{poll, PollFd, PollFlags, Timespec};
-    use rustix::fs::{memfd_create, MemfdFlags};
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+    use rustix::fs::{MemfdFlags, memfd_create};
     use rustix::io::Errno;
-    use rustix::process::{pidfd_open, Pid, PidfdFlags};
+    use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
     use super::ProcessMark;
 
@@ -130,7 +130,7 @@ mod system {
 mod tests {
     use std::process::{Child, Command, Stdio};
 
-    use rustix::process::{kill_process, waitid, Pid, Signal, WaitId, WaitIdOptions};
+    use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
     use super::*;
 

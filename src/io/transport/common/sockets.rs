@@ -96,7 +96,7 @@ fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()>
 fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()> {
     use std::os::windows::io::AsRawSocket;
 
-    use windows_sys::Win32::Networking::WinSock::{setsockopt, IPPROTO_TCP, SOCKET, TCP_MAXRT};
+    use windows_sys::Win32::Networking::WinSock::{IPPROTO_TCP, SOCKET, TCP_MAXRT, setsockopt};
 
     let seconds = i32::try_from(limit.as_secs().max(1)).unwrap_or(i32::MAX).to_ne_bytes();
     // SAFETY: the socket is open as long as it is borrowed, and `seconds` has the given length.

@@ -1,6 +1,6 @@
 //! Data that a connection has received, frame by frame.
 
-use crate::messages::wire::{Header, WireError, HEADER_LEN};
+use crate::messages::wire::{HEADER_LEN, Header, WireError};
 
 /// How much memory an empty buffer of a client's connection keeps. A node may have thousands of them.
 pub(in crate::transport) const CLIENT_CAPACITY_MAX: usize = 1 << 20;

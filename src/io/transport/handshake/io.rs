@@ -9,19 +9,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::engine::NodeId;
-use crate::messages::handshake::{
-    check_non_node, check_peer, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer,
-    encode_refusal, HandshakeOffer, Hello, Refusal, RefusalCode, Role,
-};
-use crate::messages::wire::{FrameKind, WireError, HEADER_LEN};
 use crate::messages::Addresses;
+use crate::messages::handshake::{
+    HandshakeOffer, Hello, Refusal, RefusalCode, Role, check_non_node, check_peer, decode_answer, decode_offer,
+    decode_refusal, encode_confirm, encode_offer, encode_refusal,
+};
+use crate::messages::wire::{FrameKind, HEADER_LEN, WireError};
 use crate::transport::common::process::{LocalProcess, OwnMark};
-use crate::transport::framing::frames::{read_handshake, FrameError};
+use crate::transport::framing::frames::{FrameError, read_handshake};
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::certificate::{check_name, Rights};
+use crate::transport::tls::certificate::{Rights, check_name};
 use crate::transport::tls::issuer::Issuer;
 use crate::transport::tls::secure::{self, TlsHandshakeError};
-use crate::transport::tls::stream::{send, MaybeTlsStream};
+use crate::transport::tls::stream::{MaybeTlsStream, send};
 
 /// How long a refused dialer has to read the reason before the connection is closed.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -249,7 +249,7 @@ async fn accept_on_stream(
         (FrameKind::Confirm, _) => {}
         (FrameKind::Refuse, body) if role.is_non_node() => return Err(refused(decode_refusal(&body)?)),
         (FrameKind::Refuse, body) => {
-            return Err(HandshakeError::ByThem { peer: from, refusal: decode_refusal(&body)? })
+            return Err(HandshakeError::ByThem { peer: from, refusal: decode_refusal(&body)? });
         }
         (other, _) => return Err(WireError::Unexpected(other).into()),
     }

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use crate::engine::NodeId;
 use crate::log_limiter::Occurrence;
-use crate::messages::handshake::{Refusal, RefusalCode};
 use crate::messages::NetworkEvent;
-use crate::transport::peer::peers::Peers;
+use crate::messages::handshake::{Refusal, RefusalCode};
 use crate::transport::LogLimiter;
+use crate::transport::peer::peers::Peers;
 
 /// How many different messages about unauthenticated connections are logged in an interval.
 const UNAUTHENTICATED_MESSAGES_MAX: usize = 64;

@@ -16,10 +16,10 @@ use super::traffic::TrafficCounters;
 use crate::app_channel::measures::Limit;
 use crate::engine::NodeId;
 use crate::ids::GROUP_REPORT;
-use crate::messages::handshake::{decode_refusal, encode_refusal, Hello, Refusal, RefusalCode};
+use crate::messages::handshake::{Hello, Refusal, RefusalCode, decode_refusal, encode_refusal};
 use crate::messages::wire::{self, FrameKind, Header, WireError};
 use crate::messages::{GroupReport, NetworkEvent};
-use crate::transport::framing::read_buffer::{ReadBuffer, PEER_CAPACITY_MAX};
+use crate::transport::framing::read_buffer::{PEER_CAPACITY_MAX, ReadBuffer};
 use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::snapshots::receiver;
 use crate::transport::tls::issuer::Issuer;
@@ -201,11 +201,7 @@ enum ReadOutcome {
 
 impl ReadOutcome {
     fn with_data(is_full: bool) -> Self {
-        if is_full {
-            Self::BufferFull
-        } else {
-            Self::Drained
-        }
+        if is_full { Self::BufferFull } else { Self::Drained }
     }
 }
 
@@ -339,7 +335,7 @@ impl Connection {
                 self.traffic.memory.set(wire::decode_alive_memory(body));
             }
             FrameKind::Goodbye => {
-                return Ok(Some(ConnectionEnd { reason: "the peer shut down cleanly".into(), clean: true }))
+                return Ok(Some(ConnectionEnd { reason: "the peer shut down cleanly".into(), clean: true }));
             }
             FrameKind::Refuse => {
                 let refusal = decode_refusal(body)?;

@@ -19,8 +19,8 @@ use super::connection::{Connection, ConnectionEnd};
 use super::ended::PeerStart;
 use super::idle;
 use super::traffic::TrafficCounters;
-use crate::app_channel::measures::{Limit, LimitCounters};
 use crate::app_channel::PeerTraffic;
+use crate::app_channel::measures::{Limit, LimitCounters};
 use crate::engine::{GroupId, NodeId, Origin};
 use crate::messages::handshake::PeerAdmission;
 use crate::messages::wire::WireError;
@@ -35,8 +35,8 @@ use crate::transport::events::Events;
 use crate::transport::handshake::io::Handshake;
 use crate::transport::handshake::refusals::LogLimits;
 use crate::transport::options::NetworkOptions;
-use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::snapshots::SnapshotTransfers;
+use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::tls::stream::MaybeTlsStream;
 
 /// A batch of this size is sent at once. Smaller ones wait until the driver's round (one pass of its loop) ends.

@@ -8,11 +8,11 @@ use std::rc::Rc;
 
 use tokio::time::timeout;
 
-use super::dialer::{first_completed, with_timeout, Attempt};
+use super::dialer::{Attempt, first_completed, with_timeout};
 use super::peers::Peers;
 use crate::messages::{Discovered, Hello, NetworkEvent};
 use crate::transport::common::sockets::connect;
-use crate::transport::handshake::io::{identify, HandshakeError};
+use crate::transport::handshake::io::{HandshakeError, identify};
 
 /// How many addresses are tried at a time.
 const CONCURRENT_MAX: usize = 32;

@@ -16,7 +16,7 @@ use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
 use crate::engine::GroupId;
 use crate::messages::wire::checked::{put_checksum, reserve_checksum, verify_checksum};
 use crate::messages::wire::{
-    self, decode_message, frame, put_string, short_frame, Fields, FrameKind, WireError, PROTOCOL_VERSION,
+    self, Fields, FrameKind, PROTOCOL_VERSION, WireError, decode_message, frame, put_string, short_frame,
 };
 use crate::storage::snapshot::SnapshotName;
 
@@ -165,7 +165,7 @@ mod tests {
     use raft::eraftpb::Snapshot;
 
     use super::*;
-    use crate::messages::wire::{Header, HEADER_LEN, PROTOCOL_VERSION};
+    use crate::messages::wire::{HEADER_LEN, Header, PROTOCOL_VERSION};
 
     fn snapshot_message(name: SnapshotName) -> Message {
         let metadata = SnapshotMetadata { index: name.index, term: name.term, ..SnapshotMetadata::default() };

@@ -36,9 +36,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use raft::eraftpb::Message;
-use tokio::sync::{mpsc, watch, Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::AbortHandle;
-use tokio::time::{sleep_until, Instant};
+use tokio::time::{Instant, sleep_until};
 
 use self::rate::RateLimiter;
 use super::options::NetworkOptions;
@@ -49,7 +49,7 @@ use crate::messages::{NetworkEvent, Refusal, RefusalCode};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 #[cfg(doc)]
 use crate::transport::snapshots::frames::DIAL_REQUEST;
-use crate::transport::snapshots::frames::{SnapshotAnnouncement, PIECE_BYTES_MAX};
+use crate::transport::snapshots::frames::{PIECE_BYTES_MAX, SnapshotAnnouncement};
 use crate::transport::tls::stream::MaybeTlsStream;
 
 /// The rate limit allows at least this many pieces per second: with a low limit the pieces are smaller, so that the

@@ -10,22 +10,22 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
 use crate::engine::{GroupId, NodeId};
-use crate::messages::handshake::{decode_refusal, Refusal, RefusalCode, Role};
-use crate::messages::wire::{size_of_message, FrameKind, Header, WireError, HEADER_LEN};
 use crate::messages::NetworkEvent;
-use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotReceiver};
+use crate::messages::handshake::{Refusal, RefusalCode, Role, decode_refusal};
+use crate::messages::wire::{FrameKind, HEADER_LEN, Header, WireError, size_of_message};
 use crate::storage::StorageError;
+use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotReceiver};
 use crate::transport::common::sockets::configure;
-use crate::transport::framing::frames::{read_frame, FrameError};
-use crate::transport::handshake::io::{send_refusal, Handshake};
+use crate::transport::framing::frames::{FrameError, read_frame};
+use crate::transport::handshake::io::{Handshake, send_refusal};
 use crate::transport::peer::dialer;
 use crate::transport::peer::peers::Peers;
-use crate::transport::snapshots::frames::{
-    decode_begin, decode_data, encode_done, encode_offset, encode_wait, SnapshotAnnouncement, BEGIN_BYTES_MAX,
-    PIECE_BYTES_MAX, PIECE_HEADER_LEN,
-};
 use crate::transport::snapshots::Progress;
-use crate::transport::tls::stream::{send, MaybeTlsStream};
+use crate::transport::snapshots::frames::{
+    BEGIN_BYTES_MAX, PIECE_BYTES_MAX, PIECE_HEADER_LEN, SnapshotAnnouncement, decode_begin, decode_data, encode_done,
+    encode_offset, encode_wait,
+};
+use crate::transport::tls::stream::{MaybeTlsStream, send};
 
 /// Dials `sender`, which has a snapshot for this node and might be unable to dial this node.
 pub(in crate::transport) fn dial_sender(peers: &Rc<Peers>, sender: NodeId) {
@@ -270,7 +270,7 @@ impl Receiver {
             Ok(Err(FrameError::Wire(error))) => return Err(error.into()),
             Ok(Err(error)) => return Err(TransferEnd::Broken(error.to_string())),
             Err(_) => {
-                return Err(TransferEnd::Broken(format!("no complete frame was received for {silence_timeout:?}")))
+                return Err(TransferEnd::Broken(format!("no complete frame was received for {silence_timeout:?}")));
             }
         };
         self.peers.traffic(self.from).record_received(HEADER_LEN + header.body_len);

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use aioraft_core::spans;
 use raft::eraftpb::Message;
-use tokio::io::{split, ReadHalf, WriteHalf};
+use tokio::io::{ReadHalf, WriteHalf, split};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, sleep_until, timeout, Instant};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::backoff::Backoff;
-use crate::engine::{GroupId, NodeId, MAIN_LOG};
-use crate::messages::handshake::{decode_refusal, RefusalCode, Role};
-use crate::messages::wire::{FrameKind, WireError, HANDSHAKE_BYTES_MAX, HEADER_LEN};
+use crate::engine::{GroupId, MAIN_LOG, NodeId};
+use crate::messages::handshake::{RefusalCode, Role, decode_refusal};
+use crate::messages::wire::{FrameKind, HANDSHAKE_BYTES_MAX, HEADER_LEN, WireError};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotFile;
 use crate::system::nonces::jitter_seed;
@@ -23,9 +23,9 @@ use crate::transport::framing::frames::read_frame;
 use crate::transport::peer::dialer;
 use crate::transport::peer::peers::Peers;
 use crate::transport::peer::traffic::TrafficCounters;
-use crate::transport::snapshots::frames::{decode_offset, encode_begin, encode_data, PIECE_HEADER_LEN};
 use crate::transport::snapshots::VersionedStream;
-use crate::transport::tls::stream::{send, MaybeTlsStream};
+use crate::transport::snapshots::frames::{PIECE_HEADER_LEN, decode_offset, encode_begin, encode_data};
+use crate::transport::tls::stream::{MaybeTlsStream, send};
 
 /// Sends one snapshot and reports the outcome. `reverse_streams` are connections that the receiver has dialled.
 pub(in crate::transport) async fn run(

@@ -6,8 +6,8 @@ use std::thread;
 
 use super::*;
 use crate::messages::admin::{
-    decode_response, encode_request, AdminOperation, AdminRequest, Answer, MemberChanges, Problem, ProblemKind,
-    Response, Status, REQUEST_BYTES_MAX,
+    AdminOperation, AdminRequest, Answer, MemberChanges, Problem, ProblemKind, REQUEST_BYTES_MAX, Response, Status,
+    decode_response, encode_request,
 };
 use crate::transport::admin::client::{CallError, ToolCall};
 

@@ -10,8 +10,8 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_local;
 
-use crate::messages::handshake::{decode_offer, Role};
-use crate::messages::wire::{FrameKind, Header, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
+use crate::messages::handshake::{Role, decode_offer};
+use crate::messages::wire::{FrameKind, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN, Header};
 
 /// A fault on one connection. Bytes are counted from the end of the handshake.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -13,8 +13,8 @@ use crate::engine::GroupId;
 use crate::storage;
 use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotName};
 use crate::transport::snapshots::frames::{
-    decode_begin, decode_offset, encode_begin, encode_data, encode_done, encode_offset, encode_wait, BEGIN_BYTES_MAX,
-    PIECE_BYTES_MAX, PIECE_HEADER_LEN,
+    BEGIN_BYTES_MAX, PIECE_BYTES_MAX, PIECE_HEADER_LEN, decode_begin, decode_offset, encode_begin, encode_data,
+    encode_done, encode_offset, encode_wait,
 };
 
 const PIECE: usize = 50;
@@ -312,9 +312,11 @@ fn a_file_with_a_wrong_checksum_or_length_fails_with_the_reason() {
         let wrong = Arc::new(TestFile::new(*right.name(), TestFile::of(71, 500).bytes.clone()));
         one.send_file(2, &wrong);
         let (_, _, outcome) = one.sent().await;
-        assert!(outcome
-            .as_ref()
-            .is_err_and(|reason| reason.contains("node 2 refused it") && reason.contains("it is damaged")));
+        assert!(
+            outcome
+                .as_ref()
+                .is_err_and(|reason| reason.contains("node 2 refused it") && reason.contains("it is damaged"))
+        );
         let short = Arc::new(TestFile::new(*right.name(), right.bytes[..400].to_vec()));
         one.send_file(2, &short);
         let (_, _, outcome) = one.sent().await;

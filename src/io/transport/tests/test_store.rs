@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
 
+use crate::storage::StorageError;
 use crate::storage::snapshot::{
     Head, SnapshotFile, SnapshotForm, SnapshotName, SnapshotReceiver, SnapshotStore, SnapshotWriter,
 };
-use crate::storage::StorageError;
 
 #[derive(Clone, Default)]
 pub struct TestStore(Arc<Shared>);

@@ -4,14 +4,14 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
-use rcgen::{date_time_ymd, BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType, date_time_ymd};
 use tempfile::TempDir;
 
 use super::test_store::TestFile;
 use super::*;
 use crate::messages::admin::{AdminOperation, AdminRequest, Answer, Response};
 use crate::transport::admin::client::{CallError, ToolCall};
-use crate::transport::tls::certificate::{Rights, ROLE_URI_PREFIX};
+use crate::transport::tls::certificate::{ROLE_URI_PREFIX, Rights};
 use crate::transport::tls::{Tls, TlsFiles};
 
 /// A CA, and the certificate files that it has signed.

@@ -6,15 +6,14 @@ use std::ops::RangeInclusive;
 
 use rustls::pki_types::alg_id;
 
-use crate::transport::tls::der::{Values, BIT_STRING, INTEGER, OID, SEQUENCE};
+use crate::transport::tls::der::{BIT_STRING, INTEGER, OID, SEQUENCE, Values};
 
 /// The keys with which a node, client or tool can sign its handshakes.
 pub(super) const OWN_KEYS: &str = "ECDSA on P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits";
 const OWN_RSA_BITS: [usize; 3] = [2048, 3072, 4096];
 
 /// The signatures on certificates that can be verified.
-pub(super) const SIGNATURES: &str =
-    "a CA must sign with ECDSA on P-256 or P-384 and SHA-256 or SHA-384, with Ed25519, or with RSA of 2048 to 8192 \
+pub(super) const SIGNATURES: &str = "a CA must sign with ECDSA on P-256 or P-384 and SHA-256 or SHA-384, with Ed25519, or with RSA of 2048 to 8192 \
      bits and SHA-256, SHA-384 or SHA-512";
 const CA_RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 

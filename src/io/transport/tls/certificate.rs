@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::time::Duration;
 
-use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::RootCertStore;
+use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
 use crate::messages::handshake::{Refusal, RefusalCode, Role};
@@ -16,8 +16,7 @@ use crate::transport::tls::{dns_roles, provider};
 pub const ROLE_URI_PREFIX: &str = "aioraft:role:";
 
 /// Explains webpki's `UnsupportedCertVersion`. It continues a sentence whose subject is a certificate.
-pub(super) const NOT_VERSION_3: &str =
-    "is X.509 version 1 or 2, and only version 3 is supported: issue it again with extensions, such as a \
+pub(super) const NOT_VERSION_3: &str = "is X.509 version 1 or 2, and only version 3 is supported: issue it again with extensions, such as a \
      subjectAltName; `openssl x509 -req` needs -extfile or -copy_extensions for that";
 
 /// What the other side of a connection may do.
@@ -223,7 +222,7 @@ fn is_same_host(text: &str, host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{date_time_ymd, BasicConstraints, CertificateParams, IsCa, KeyPair, SanType};
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, SanType, date_time_ymd};
 
     use super::*;
 

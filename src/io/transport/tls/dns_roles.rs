@@ -6,8 +6,8 @@
 use rustls::pki_types::CertificateDer;
 
 use crate::messages::wire::printable;
-use crate::transport::tls::certificate::{Rights, ROLE_URI_PREFIX};
-use crate::transport::tls::der::{Fields, Values, DNS_NAME, IP_ADDRESS, URI};
+use crate::transport::tls::certificate::{ROLE_URI_PREFIX, Rights};
+use crate::transport::tls::der::{DNS_NAME, Fields, IP_ADDRESS, URI, Values};
 
 /// The rights of a certificate without URI roles.
 pub(super) fn rights_of(certificate: &CertificateDer<'_>) -> Rights {

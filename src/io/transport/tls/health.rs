@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::RootCertStore;
-use webpki::{anchor_from_trusted_cert, KeyUsage};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use webpki::{KeyUsage, anchor_from_trusted_cert};
 
 use crate::messages::handshake::Role;
-use crate::transport::tls::certificate::{check_name, rights_of, validity_s, verify_chain, NOT_VERSION_3};
+use crate::transport::tls::certificate::{NOT_VERSION_3, check_name, rights_of, validity_s, verify_chain};
 use crate::transport::tls::der::Fields;
-use crate::transport::tls::{algorithms, dns_roles, TlsError, TlsFiles};
+use crate::transport::tls::{TlsError, TlsFiles, algorithms, dns_roles};
 
 /// Warnings start this long before a certificate expires, but not before the last 30% of its lifetime.
 const WARN_BEFORE_EXPIRY_S: u64 = 30 * DAY_S;
@@ -111,7 +111,7 @@ fn chain_defect(chain: &[CertificateDer<'_>], roots: &RootCertStore, valid_from_
         Error::CertExpired { .. } | Error::CertNotValidYet { .. } => return None,
         // The node's own certificate was parsed when the files were loaded.
         Error::UnsupportedCertVersion => {
-            return Some(format!("an intermediate CA's certificate in it {NOT_VERSION_3}"))
+            return Some(format!("an intermediate CA's certificate in it {NOT_VERSION_3}"));
         }
         // The signature does not fit the key if the issuer is not the trusted CA, but has the same name.
         Error::UnknownIssuer

@@ -3,8 +3,8 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use rustls::pki_types::{TrustAnchor, UnixTime};
 use rustls::RootCertStore;
+use rustls::pki_types::{TrustAnchor, UnixTime};
 use tokio::sync::watch;
 use tokio_rustls::TlsStream;
 use webpki::KeyUsage;

@@ -42,10 +42,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use webpki::EndEntityCert;
 
-use crate::transport::tls::certificate::{Rights, NOT_VERSION_3};
+use crate::transport::LogLimiter;
+use crate::transport::tls::certificate::{NOT_VERSION_3, Rights};
 use crate::transport::tls::der::Fields;
 use crate::transport::tls::health::Health;
-use crate::transport::LogLimiter;
 
 /// The files are read at most once in this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

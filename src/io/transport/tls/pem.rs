@@ -130,7 +130,7 @@ fn describe_non_pem(file: &[u8], text: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{generate_simple_self_signed, CertifiedKey};
+    use rcgen::{CertifiedKey, generate_simple_self_signed};
 
     use super::*;
 

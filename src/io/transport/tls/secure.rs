@@ -8,15 +8,15 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, Instant};
+use tokio::time::{Instant, sleep};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::messages::handshake::{Refusal, RefusalCode};
 use crate::transport::handshake::io::linger;
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::certificate::{self, name_mismatch_reason, Rights, NOT_VERSION_3};
+use crate::transport::tls::certificate::{self, NOT_VERSION_3, Rights, name_mismatch_reason};
 use crate::transport::tls::stream::MaybeTlsStream;
-use crate::transport::tls::{algorithms, dns_roles, Configs, Tls};
+use crate::transport::tls::{Configs, Tls, algorithms, dns_roles};
 
 /// How often the certificate files are checked while there are no new connections.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -70,8 +70,7 @@ impl From<io::Error> for TlsHandshakeError {
 fn explain_certificate(problem: &CertificateError) -> String {
     use CertificateError as CertError;
     const CHAIN: &str = "its certificate, or an intermediate CA's,";
-    const UNTRUSTED: &str =
-        "its certificate is not from a CA that is trusted here, or an intermediate CA's is missing: all certificates \
+    const UNTRUSTED: &str = "its certificate is not from a CA that is trusted here, or an intermediate CA's is missing: all certificates \
          must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's into cert=, after \
          the node's own";
     match problem {

@@ -74,8 +74,8 @@ mod tests {
 
     use super::*;
     use crate::transport::tests::tls::Authority;
-    use crate::transport::tls::certificate::server_name_of;
     use crate::transport::tls::Tls;
+    use crate::transport::tls::certificate::server_name_of;
 
     /// Both sides of a connection after its handshake.
     fn pair() -> (TlsSession, TlsSession) {

@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use crate::bridge::convert::errors::RaftError;
-use crate::driver::recover::{preview, recover as recover_directory, Recovery};
+use crate::driver::recover::{Recovery, preview, recover as recover_directory};
 use crate::hints::AnyDict;
 
 /// Make the node of a data directory the only member of its cluster. With `foresee`, change nothing, and return what

@@ -1,8 +1,8 @@
 //! `CallQueue`: passes the calls of other threads to an event loop.
 
 use parking_lot::Mutex;
-use pyo3::prelude::*;
 use pyo3::PyTraverseError;
+use pyo3::prelude::*;
 
 use super::descriptor::Descriptor;
 

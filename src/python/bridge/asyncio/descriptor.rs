@@ -10,7 +10,7 @@ mod eventfd {
     use std::io;
     use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-    use rustix::event::{eventfd, EventfdFlags};
+    use rustix::event::{EventfdFlags, eventfd};
 
     /// An eventfd.
     pub struct Descriptor(OwnedFd);
@@ -45,7 +45,7 @@ mod eventfd {
 mod pair {
     use std::io::{self, Read, Write};
 
-    use super::sockets::{connected_pair, number_of, Stream};
+    use super::sockets::{Stream, connected_pair, number_of};
 
     /// Two connected sockets.
     pub struct Descriptor {
@@ -122,7 +122,7 @@ mod sockets {
 mod tests {
     use std::os::fd::{BorrowedFd, RawFd};
 
-    use rustix::event::{poll, PollFd, PollFlags};
+    use rustix::event::{PollFd, PollFlags, poll};
 
     fn is_readable(fd: RawFd) -> bool {
         // SAFETY: the descriptor outlives the borrow.

@@ -3,11 +3,11 @@
 //! A `PythonCall` guard makes the interpreter's exit wait while Rust calls Python code, which could otherwise abort the
 //! process.
 
+use pyo3::IntoPyObjectExt as _;
+use pyo3::PyTraverseError;
 use pyo3::exceptions::asyncio::InvalidStateError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyType};
-use pyo3::IntoPyObjectExt as _;
-use pyo3::PyTraverseError;
 
 use super::task_future::TaskFuture;
 use super::wakeups::{self, Wakeups};

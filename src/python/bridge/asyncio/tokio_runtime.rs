@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict, PyCFunction, PyTuple};
-use pyo3_async_runtimes::{generic, TaskLocals};
+use pyo3_async_runtimes::{TaskLocals, generic};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinError;

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 
 use crate::app_channel::ClaimId;
-use crate::caller::{self, lease, shards, ReplicaChange, Route};
+use crate::caller::{self, ReplicaChange, Route, lease, shards};
 use crate::ids::GroupId;
 
 /// Where a node's application finds each group. Any thread may use it. Private: use `aioraft.Node.groups`.

@@ -4,8 +4,8 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use crate::driver::inspect::{EntryCounts, LogReport};
-use crate::engine::apply::replay_record::Stop;
 use crate::engine::SessionStatus;
+use crate::engine::apply::replay_record::Stop;
 use crate::hints::dict;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth, QuorumRecovery};
 use crate::messages::admin::{Drain, ListedPeer, Member, Status};

@@ -1,7 +1,7 @@
 //! `Start`: which driver a node or client runs, with its options.
 
 use crate::app_channel::AppChannel;
-use crate::driver::{client, NodeOptions};
+use crate::driver::{NodeOptions, client};
 
 /// The driver that a `DriverHandle` runs. The options are boxed to keep `DriverHandle` small: each further Raft group
 /// has a `DriverHandle` too, which starts no driver and needs no options.

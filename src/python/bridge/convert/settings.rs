@@ -8,8 +8,8 @@ use pyo3::prelude::*;
 use super::errors::ConfigError;
 use crate::node::{AdminFrom, Tuning};
 use crate::storage::Retention;
-use crate::transport::tls::certificate::Rights;
 use crate::transport::tls::TlsFiles;
+use crate::transport::tls::certificate::Rights;
 
 /// The fields of `Config` that Rust code needs.
 pub struct Settings {

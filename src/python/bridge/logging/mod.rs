@@ -17,8 +17,8 @@ use std::borrow::Cow;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use aioraft_core::spans;
@@ -31,7 +31,7 @@ use tracing::subscriber::Interest;
 use self::slow_commands::{SlowCommand, SlowCommandLog};
 use super::asyncio::loop_waker::LoopWaker;
 use crate::interrupts;
-use crate::logging::{record_from_slog, LogRecord, Loggers, Value};
+use crate::logging::{LogRecord, Loggers, Value, record_from_slog};
 use crate::node::health::app_progress_watchdog::BYPASSES_LOOP;
 use crate::system::clock;
 

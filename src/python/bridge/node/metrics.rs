@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 
-use crate::app_channel::measures::{Histogram, BOUNDS_NS, LIMITS};
+use crate::app_channel::measures::{BOUNDS_NS, Histogram, LIMITS};
 use crate::app_channel::{PeerStatus, Progress, Status};
 use crate::bridge::calls::stats::CallStats;
 use crate::hints::dict;

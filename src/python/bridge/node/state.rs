@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pyo3::prelude::*;
 use pyo3::PyTraverseError;
+use pyo3::prelude::*;
 
 use super::completions::Backlog;
 use super::lifecycle::Lifecycle;

@@ -37,7 +37,7 @@ mod system {
     use std::time::Duration;
     use std::{mem, process, ptr, thread};
 
-    use libc::{c_int, sighandler_t, SIGTERM, SIG_DFL};
+    use libc::{SIG_DFL, SIGTERM, c_int, sighandler_t};
 
     /// The process whose threads read what is written to [`WRITER`]. A forked child has the handler, but not those.
     static OWNER: AtomicU32 = AtomicU32::new(0);

@@ -8,16 +8,16 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use pyo3::PyTraverseError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple};
-use pyo3::PyTraverseError;
 
-use super::{optional_attribute, ApplyFailed, ApplyOutcome, BATCH};
+use super::{ApplyFailed, ApplyOutcome, BATCH, optional_attribute};
 use crate::app_channel::AppliedCommand;
 use crate::bridge::convert::errors::RaftError;
-use crate::driver::replay::{store_order, Order};
+use crate::driver::replay::{Order, store_order};
 use crate::engine::apply::replay_record::{ReplayRecord, Stop};
-use crate::ids::{GroupId, NodeId, MAIN_LOG};
+use crate::ids::{GroupId, MAIN_LOG, NodeId};
 
 /// How much of a long text or `bytes` counts for the digest of a result, besides its length.
 const DIGESTED_BYTES_MAX: usize = 64;

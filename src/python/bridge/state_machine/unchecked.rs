@@ -1,7 +1,7 @@
 //! Two shortcuts past PyO3 for the call of `apply`, which every replica makes for every command. Together they save a
 //! quarter of the instructions of applying an entry, and a tenth of those of `propose_many`. Neither relies on the GIL.
 
-use std::sync::atomic::{fence, Ordering};
+use std::sync::atomic::{Ordering, fence};
 
 use pyo3::ffi;
 use pyo3::prelude::*;

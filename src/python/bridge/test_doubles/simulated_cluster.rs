@@ -11,10 +11,10 @@ use pyo3::types::{PyBytes, PyDict};
 
 use crate::app_channel::AppliedCommand;
 use crate::bridge::convert::errors::RaftError;
-use crate::bridge::state_machine::{ApplyFailed, PyStateMachine, BATCH};
+use crate::bridge::state_machine::{ApplyFailed, BATCH, PyStateMachine};
 use crate::hints::AnyDict;
 use crate::once::intern;
-use aioraft_sim::workloads::guest::{run_with_guest, Guest, GUEST_BYTES_MAX};
+use aioraft_sim::workloads::guest::{GUEST_BYTES_MAX, Guest, run_with_guest};
 
 /// Check for signals once in this many events: every few milliseconds.
 const EVENTS_PER_SIGNAL_CHECK: u32 = 512;

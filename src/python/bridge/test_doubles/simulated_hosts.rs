@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use aioraft_sim::hosted::{address, Host, Owner};
+use aioraft_sim::hosted::{Host, Owner, address};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 

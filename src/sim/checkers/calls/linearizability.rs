@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::linearization_search::{check, HistoryCall};
+use super::linearization_search::{HistoryCall, check};
 use crate::checkers::event::{CallOutcome, FinalClusterState, MachineEvent};
 use crate::checkers::skips::Skips;
 use crate::checkers::{Checker, EventContext, HistoryCounts, RecoveredLog, Verdict};
-use crate::workloads::objects::{kind, Key, ObjectAction, Operation};
+use crate::workloads::objects::{Key, ObjectAction, Operation, kind};
 use crate::world::clock::Time;
 
 #[derive(Default)]

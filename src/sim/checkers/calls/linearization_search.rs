@@ -15,7 +15,7 @@
 use std::collections::HashSet;
 
 use crate::workloads::objects::{Answer, Key, Object, ObjectAction};
-use crate::world::clock::{Time, SECOND};
+use crate::world::clock::{SECOND, Time};
 
 /// Steps after which a search ends without a decision.
 const STEPS_MAX: usize = 300_000;
@@ -185,7 +185,7 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::objects::{kind, ObjectKind};
+    use crate::workloads::objects::{ObjectKind, kind};
 
     const REGISTER: Key = 0;
     const COUNTER: Key = 1;

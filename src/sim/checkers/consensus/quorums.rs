@@ -148,7 +148,7 @@ impl Checker for Voters {
                 }
             }
             MachineEvent::Appended { term: Some(term), entries } => {
-                return self.check_promotions(context.machine, *term, entries)
+                return self.check_promotions(context.machine, *term, entries);
             }
             MachineEvent::Members(view) => return self.check_majorities(context.machine, view),
             _ => {}

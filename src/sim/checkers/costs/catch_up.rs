@@ -8,7 +8,7 @@ use crate::checkers::event::MachineEvent;
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::engine::{GroupId, NodeId};
 use crate::plan::{Fault, Plan};
-use crate::world::clock::{Time, SECOND};
+use crate::world::clock::{SECOND, Time};
 
 /// An entry may be in one probe that the follower rejects, or whose response is late.
 const SENDS_MAX: u32 = 2;

@@ -6,7 +6,7 @@ use crate::checkers::event::{FinalClusterState, MachineEvent};
 use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::node::Tuning;
-use crate::world::clock::{Time, SECOND};
+use crate::world::clock::{SECOND, Time};
 use crate::world::network::MachineId;
 
 /// A node's session has a bitmap that records which of its commands were applied. The bitmap may have this many 64-bit

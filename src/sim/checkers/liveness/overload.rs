@@ -11,7 +11,7 @@ use crate::checkers::skips::Skips;
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::engine::Token;
 use crate::plan::{Fault, Plan};
-use crate::world::clock::{Time, SECOND};
+use crate::world::clock::{SECOND, Time};
 use crate::world::costs::{CAPACITY_PER_S, LOAD_TIMEOUT};
 
 /// The time to clear the backlog. The calls from before have ended after [`LOAD_TIMEOUT`]. The calls that have come

@@ -8,8 +8,8 @@ use crate::checkers::event::{FinalClusterState, MachineEvent};
 use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::faults::gray_failures::FAULTS_BEGIN;
-use crate::plan::{Plan, FAULTS_END_AT};
-use crate::world::clock::{Time, SECOND};
+use crate::plan::{FAULTS_END_AT, Plan};
+use crate::world::clock::{SECOND, Time};
 
 pub struct Progress {
     /// The longest time in which no command may commit; `None` if the plan may leave no working majority.

@@ -3,7 +3,7 @@
 
 use crate::checkers::event::MachineEvent;
 use crate::checkers::{Checker, EventContext, Verdict};
-use crate::plan::{Plan, LEADER_ELECTED_BY};
+use crate::plan::{LEADER_ELECTED_BY, Plan};
 use crate::world::network::MachineId;
 
 pub struct Deposed {

@@ -5,7 +5,7 @@ use crate::checkers::event::MachineEvent;
 use crate::checkers::{Checker, EventContext, Verdict};
 use crate::faults::gray_failures::{FAULTS_BEGIN, STALL_LASTS};
 use crate::plan::{Plan, Target};
-use crate::world::clock::{Time, SECOND};
+use crate::world::clock::{SECOND, Time};
 use crate::world::network::MachineId;
 
 /// The earliest and the latest time for the new leader. The clocks of the machines drift a little.

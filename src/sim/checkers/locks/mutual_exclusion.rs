@@ -12,8 +12,8 @@ use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::GroupId;
 use crate::plan::Plan;
-use crate::world::clock::{Time, SECOND};
-use crate::world::network::{MachineId, FIRST_REMOTE};
+use crate::world::clock::{SECOND, Time};
+use crate::world::network::{FIRST_REMOTE, MachineId};
 
 pub struct LocksChecker {
     locks: BTreeMap<u64, LockState>,

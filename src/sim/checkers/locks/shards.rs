@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use crate::checkers::event::{FinalClusterState, MachineEvent};
 use crate::checkers::skips::{Reason, Skips};
 use crate::checkers::{Checker, EventContext, Verdict};
-use crate::plan::{Plan, LAST_CALLS};
-use crate::world::clock::{Time, SECOND};
+use crate::plan::{LAST_CALLS, Plan};
+use crate::world::clock::{SECOND, Time};
 use crate::world::network::MachineId;
 
 /// A machine is still catching up if it applies entries later than the first one by the locks' time to live, divided

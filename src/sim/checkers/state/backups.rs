@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::checkers::event::MachineEvent;
 use crate::checkers::{Checker, EventContext, RecoveredLog, Verdict};
-use crate::engine::{GroupId, Token, MAIN_LOG};
+use crate::engine::{GroupId, MAIN_LOG, Token};
 
 #[derive(Default)]
 pub struct Backups {

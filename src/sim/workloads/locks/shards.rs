@@ -10,10 +10,10 @@ use crate::caller::shards;
 use crate::checkers::event::MachineEvent;
 use crate::engine::MAIN_LOG;
 use crate::plan::LAST_CALLS;
-use crate::world::clock::{Time, MS, SECOND};
+use crate::world::World;
+use crate::world::clock::{MS, SECOND, Time};
 use crate::world::machine::Process;
 use crate::world::network::MachineId;
-use crate::world::World;
 
 const MEMBERS: &str = "share:s";
 const SHARDS: &str = "shard:s#";

@@ -12,16 +12,16 @@ use prost::Message;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::engine::{GroupId, BOOTSTRAP};
+use crate::engine::{BOOTSTRAP, GroupId};
 use crate::storage::snapshot::SnapshotName;
-use crate::storage::{last_conf_change_bound, GroupState, LogReader};
+use crate::storage::{GroupState, LogReader, last_conf_change_bound};
 
 mod entry_cache;
 mod resending;
 mod terms;
 
 pub use self::entry_cache::SharedEntries;
-use self::entry_cache::{memory_bytes, EntryCache};
+use self::entry_cache::{EntryCache, memory_bytes};
 use self::resending::Resending;
 use self::terms::Terms;
 

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::Entry;
 use raft::StorageError;
+use raft::eraftpb::Entry;
 
 use crate::storage::TermRun;
 

@@ -15,8 +15,8 @@ use raft::util::entry_approximate_size;
 use raft::{Progress, RawNode, Ready};
 
 use super::flow_control::empty_append;
-use crate::engine::log::view::{placeholder_of, LogView, SharedEntries};
 use crate::engine::NodeId;
+use crate::engine::log::view::{LogView, SharedEntries, placeholder_of};
 use crate::messages::wire::{EncodedEntries, OutgoingMessage};
 
 /// The leader's appends with shared entries, which raft-rs' own queue cannot hold, until the next Ready. The messages

@@ -9,7 +9,7 @@ use raft::{Config, StateRole};
 
 use super::*;
 use crate::engine::BOOTSTRAP;
-use crate::storage::{memory, GroupState};
+use crate::storage::{GroupState, memory};
 
 const NODES: u64 = 3;
 

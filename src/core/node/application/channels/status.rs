@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use super::{AppChannelService, GroupChannel};
 use crate::app_channel::measures::{Limit, Refusals};
 use crate::app_channel::{LeaderWatch, LogCounters, NodeMetrics, PeerStatus, PeerTraffic, Status};
-use crate::engine::{EngineStatus, GroupId, NodeId, MAIN_LOG};
+use crate::engine::{EngineStatus, GroupId, MAIN_LOG, NodeId};
 use crate::messages::{MemoryReport, StateMachineReport};
 use crate::node::{Replica, Routes, Tuning};
 use crate::storage::LogStats;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{Backup, MissingGroups};
 use crate::storage::snapshot::{Head, SnapshotFile, SnapshotName};
-use crate::storage::{file_error, StorageError};
+use crate::storage::{StorageError, file_error};
 
 const CHUNK_BYTES: usize = 1 << 20;
 

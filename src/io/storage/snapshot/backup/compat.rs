@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::reader::{open_section, Backup};
+use super::reader::{Backup, open_section};
 use super::section::Section;
 use super::{BackupError, MissingGroups};
-use crate::storage::snapshot::folder::Blob;
 use crate::storage::snapshot::SnapshotForm;
+use crate::storage::snapshot::folder::Blob;
 
 /// Opens a snapshot file of the main log as a backup, and checks all of it.
 pub(super) fn open_plain(path: &Path, file: Arc<dyn Blob>) -> Result<Backup, BackupError> {

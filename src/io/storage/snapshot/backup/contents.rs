@@ -7,8 +7,8 @@ use crc32fast::Hasher;
 use prost::Message;
 
 use crate::ids::GroupId;
-use crate::storage::snapshot::folder::Blob;
 use crate::storage::snapshot::SnapshotName;
+use crate::storage::snapshot::folder::Blob;
 
 /// The size of the footer after the message: the message's length and the CRC-32.
 const FOOTER_LEN: usize = 12;

@@ -9,7 +9,7 @@ use fs2::FileExt;
 use super::BackupError;
 use crate::storage::file_error;
 use crate::storage::snapshot::format::MAGIC;
-use crate::system::files::{private_file_options, Directory, FileId};
+use crate::system::files::{Directory, FileId, private_file_options};
 
 /// Checks that a backup can be written to this path: its directory must exist, and an existing file at the path must be
 /// a backup.
@@ -23,7 +23,7 @@ pub fn check_backup_path(file: &Path) -> Result<(), BackupError> {
             return Err(BackupError::new(file, "it is a directory: name a file in it"));
         }
         Ok(metadata) if !metadata.is_file() => {
-            return Err(BackupError::new(file, "it is not a regular file: name another path"))
+            return Err(BackupError::new(file, "it is not a regular file: name another path"));
         }
         Ok(_) => {
             let opened = File::open(file).map_err(|error| file_error::io(file, "open", error))?;

@@ -4,16 +4,16 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::contents::{read_exact, BackupContents, MissingGroups};
+use super::contents::{BackupContents, MissingGroups, read_exact};
 use super::section::Section;
-use super::{compat, BackupError};
+use super::{BackupError, compat};
 use crate::ids::GroupId;
 use crate::storage::snapshot::complete_file::CompleteFile;
 use crate::storage::snapshot::folder::Blob;
 use crate::storage::snapshot::format::{self, HEAD_LEN};
 use crate::storage::snapshot::piece_reader::PieceReader;
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm, SnapshotName};
-use crate::storage::{file_error, StorageError};
+use crate::storage::{StorageError, file_error};
 
 /// An open backup, whose snapshot files were all checked.
 #[derive(Debug)]

@@ -4,15 +4,15 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crc32fast::Hasher;
 
-use super::contents::{read_exact, BackupContents, MissingGroups};
+use super::BackupError;
+use super::contents::{BackupContents, MissingGroups, read_exact};
 use super::path::BackupPath;
 use super::section::Section;
-use super::BackupError;
 use crate::storage::file_error;
 use crate::storage::snapshot::buffered_writer::SYNC_BYTES;
 use crate::storage::snapshot::folder::{Blob, Folder};

@@ -244,11 +244,11 @@ impl Folder for FaultyFolder {
 
 impl Blob for OpenFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0 .0.lock().files[self.1].bytes.len() as u64)
+        Ok(self.0.0.lock().files[self.1].bytes.len() as u64)
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        let state = self.0 .0.lock();
+        let state = self.0.0.lock();
         let rest = state.files[self.1].bytes.get(offset as usize..).unwrap_or_default();
         let count = rest.len().min(bytes.len());
         bytes[..count].copy_from_slice(&rest[..count]);
@@ -256,7 +256,7 @@ impl Blob for OpenFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut state = self.0 .0.lock();
+        let mut state = self.0.0.lock();
         let result = state.step();
         // A write that fails or is interrupted has written some bytes.
         let count = if matches!(result, Ok(true)) { bytes.len() } else { bytes.len() / 2 };
@@ -273,7 +273,7 @@ impl Blob for OpenFile {
     }
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {
-        let mut state = self.0 .0.lock();
+        let mut state = self.0.0.lock();
         if !state.step()? {
             return Err(io::Error::other("crashed"));
         }
@@ -282,7 +282,7 @@ impl Blob for OpenFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut state = self.0 .0.lock();
+        let mut state = self.0.0.lock();
         let result = state.step();
         let has_crashed = state.has_crashed;
         let file = &mut state.files[self.1];

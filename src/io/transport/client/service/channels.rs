@@ -6,13 +6,13 @@ use std::rc::Rc;
 
 use tokio::time::Instant;
 
-use super::{ClientEnd, ServedClient, CLOSING_REASON};
+use super::{CLOSING_REASON, ClientEnd, ServedClient};
 use crate::app_channel::measures::Limit;
-use crate::messages::client::channels::{encode_credit, ChannelId, NO_CHANNEL};
-use crate::messages::client::{Reply, Requests};
-use crate::messages::handshake::{Refusal, RefusalCode, EXIT_WAIT};
-use crate::messages::wire::{FrameKind, WireError};
 use crate::messages::NetworkEvent;
+use crate::messages::client::channels::{ChannelId, NO_CHANNEL, encode_credit};
+use crate::messages::client::{Reply, Requests};
+use crate::messages::handshake::{EXIT_WAIT, Refusal, RefusalCode};
+use crate::messages::wire::{FrameKind, WireError};
 use crate::transport::client::pending::{Load, PendingRequests};
 use crate::transport::peer::peers::Peers;
 
@@ -100,7 +100,7 @@ impl ServedClient {
                     notices.extend(self.handle_requests(peers, id, body)?);
                 }
                 (FrameKind::Goodbye, NO_CHANNEL) | (FrameKind::Refuse, _) => {
-                    return Err(ClientEnd::Closed("it has closed the connection".into()))
+                    return Err(ClientEnd::Closed("it has closed the connection".into()));
                 }
                 (FrameKind::Goodbye, id) => {
                     self.handle_goodbye(peers, id);

@@ -3,8 +3,8 @@
 
 use pyo3::prelude::*;
 
-use super::backlog::Backlog;
 use super::Dispatcher;
+use super::backlog::Backlog;
 use crate::app_channel::{CallEnd, Completion, Failure, Pause};
 use crate::bridge::node::lifecycle::Phase;
 use crate::bridge::process::clock::instant;

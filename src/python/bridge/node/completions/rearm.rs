@@ -5,8 +5,8 @@
 
 use pyo3::prelude::*;
 
-use super::backlog::Backlog;
 use super::Dispatcher;
+use super::backlog::Backlog;
 use crate::bridge::node::handle::DriverHandle;
 
 impl Dispatcher<'_> {

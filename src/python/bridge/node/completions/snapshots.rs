@@ -8,8 +8,8 @@ use super::Dispatcher;
 use crate::app_channel::capture::Capture;
 use crate::app_channel::{ReplayRequest, Request, Work};
 use crate::bridge::node::handle::DriverHandle;
-use crate::bridge::state_machine::snapshot_reader::Restoring;
 use crate::bridge::state_machine::ApplyFailed;
+use crate::bridge::state_machine::snapshot_reader::Restoring;
 use crate::interrupts;
 
 impl Dispatcher<'_> {

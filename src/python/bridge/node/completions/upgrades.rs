@@ -3,9 +3,9 @@
 use pyo3::exceptions::PyBlockingIOError;
 use pyo3::prelude::*;
 
+use super::Dispatcher;
 use super::backlog::{Backlog, UnappliedEntries};
 use super::proposal_results::AppliedProposal;
-use super::Dispatcher;
 use crate::app_channel::{Completion, Request, Work};
 use crate::bridge::state_machine::ApplyFailed;
 use crate::engine::UpgradeStep;

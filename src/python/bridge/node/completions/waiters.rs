@@ -4,8 +4,8 @@
 //! recoveries, to an index (rule N1). `fresh_entries` keeps the entries that were just applied for readers that wait,
 //! so that they need not read the log.
 
-use pyo3::prelude::*;
 use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
 
 use super::Dispatcher;
 use crate::app_channel::{Failure, Leadership};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use pyo3::exceptions::{PyBaseException, PyValueError};
 use pyo3::prelude::*;
 
-use super::checks::refusal_error;
 use super::DriverHandle;
+use super::checks::refusal_error;
 use crate::app_channel::{Fatal, Request, Wake};
 use crate::bridge::asyncio::loop_waker::LoopWakerHandle;
 use crate::bridge::asyncio::time_budget::SliceEnd;

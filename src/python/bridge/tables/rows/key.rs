@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyInt, PyString};
 
-use super::digest::{with_digits, RowNumber};
+use super::digest::{RowNumber, with_digits};
 use super::packed::Packed;
 use crate::interrupts;
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::digest::{checksum, Digest};
+use super::digest::{Digest, checksum};
 use super::key::Key;
 use super::packed::Packed;
 use super::page::{Page, Row};

@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 
-use super::blocks::{Block, Blocks, BLOCK_ITEMS_MAX};
-use super::digest::{checksum_by_crc, row_numbers_from, with_digits, Digest};
+use super::blocks::{BLOCK_ITEMS_MAX, Block, Blocks};
+use super::digest::{Digest, checksum_by_crc, row_numbers_from, with_digits};
 use super::packed::Packed;
 
 /// No list gets this far from 0, so arithmetic on positions cannot overflow.

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use pyo3::exceptions::PyMemoryError;
 use pyo3::PyResult;
+use pyo3::exceptions::PyMemoryError;
 
 /// About what a row takes besides its key and value.
 const ROW_BYTES: usize = 200;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::key::Key;
 use super::packed::Packed;
-use super::page::{Page, Row, PAGE_ROWS_MAX};
+use super::page::{PAGE_ROWS_MAX, Page, Row};
 
 /// Two neighbouring pages with so few rows each become one.
 const FEW_ROWS: usize = PAGE_ROWS_MAX / 8;

@@ -5,7 +5,7 @@ use pyo3::prelude::*;
 use super::key::Key;
 use super::memory::discard;
 use super::packed::Packed;
-use super::{to_bytes, Part};
+use super::{Part, to_bytes};
 
 /// Reading this many rows takes well under a millisecond.
 const PART_ROWS_MAX: usize = 1000;

@@ -8,8 +8,8 @@
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use super::key::Key;
 use super::Rows;
+use super::key::Key;
 
 /// In MessagePack: a pair that begins with a triple.
 const ROW_START: [u8; 2] = [0x92, 0x93];
