@@ -6,8 +6,6 @@
 use std::fs::{File, OpenOptions};
 use std::path::Path;
 
-use fs2::FileExt;
-
 use crate::storage::StorageError;
 use crate::storage::file_error;
 
@@ -28,10 +26,10 @@ impl WorkMark {
         let path = dir.join(FILE_NAME);
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let file = opened.map_err(|error| file_error::io(&path, "open", error))?;
-        let is_taken = FileExt::try_lock_exclusive(&file).is_err();
+        let is_taken = file.try_lock().is_err();
         // Windows would keep the exclusive lock beside the shared one. No other run can start in between.
-        let _ = FileExt::unlock(&file);
-        FileExt::try_lock_shared(&file).map_err(|error| file_error::io(&path, "lock", error))?;
+        let _ = file.unlock();
+        file.try_lock_shared().map_err(|error| file_error::io(&path, "lock", error.into()))?;
         Ok((Self(file), is_taken))
     }
 }
@@ -39,6 +37,6 @@ impl WorkMark {
 impl Drop for WorkMark {
     fn drop(&mut self) {
         // Closing would not be enough: a child process has a copy of the descriptor between `fork` and `exec`.
-        let _ = FileExt::unlock(&self.0);
+        let _ = self.0.unlock();
     }
 }

@@ -237,7 +237,7 @@ fn a_view_does_not_keep_a_node_from_starting() {
     drop(open_small(dir.path()));
     // A view calls `is_locked`, which holds a shared lock for a moment. The test holds such a lock in its place.
     let shared_lock = fs::File::open(dir.path().join("LOCK")).unwrap();
-    fs2::FileExt::lock_shared(&shared_lock).unwrap();
+    shared_lock.lock_shared().unwrap();
     assert!(!directory::is_locked(dir.path()).unwrap(), "the shared lock of a view does not count as a node");
     let data_dir = dir.path().to_path_buf();
     let node = std::thread::spawn(move || drop(open_small(&data_dir)));

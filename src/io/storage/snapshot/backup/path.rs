@@ -1,10 +1,8 @@
 //! The path of a backup, and the temporary file beside it.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-
-use fs2::FileExt;
 
 use super::BackupError;
 use crate::storage::file_error;
@@ -68,10 +66,8 @@ impl BackupPath {
         let part = self.temporary_path();
         // Only the owner may read the file: it contains all data of the cluster.
         let file = private_file_options().read(true).write(true).create(true).truncate(false).open(&part)?;
-        let locked = FileExt::try_lock_exclusive(&file);
         // On file systems without locks, the backup continues without one.
-        let is_contention = |error: &io::Error| error.raw_os_error() == fs2::lock_contended_error().raw_os_error();
-        if locked.is_err_and(|error| is_contention(&error)) {
+        if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(io::Error::other("another backup is being written there"));
         }
         // Another backup may have renamed this file just before it was locked. It is then complete, and must not be

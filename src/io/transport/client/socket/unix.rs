@@ -6,7 +6,6 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-use fs2::FileExt;
 use socket2::{Domain, SockAddr, Socket, Type};
 pub(super) use tokio::net::UnixStream as Stream;
 
@@ -72,7 +71,7 @@ struct DirectoryLock(File);
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
         // Closing the file is not enough: a child that was forked meanwhile has a copy, which would keep the lock.
-        let _ = FileExt::unlock(&self.0);
+        let _ = self.0.unlock();
     }
 }
 
@@ -87,7 +86,7 @@ impl ClientSocket {
         // Without this lock, two nodes that start at the same time could both find the file stale. The second would
         // then remove the socket that the first has just bound.
         let lock = DirectoryLock(File::open(directory).map_err(failed)?);
-        lock.0.lock_exclusive().map_err(failed)?;
+        lock.0.lock().map_err(failed)?;
         remove_stale_socket(path)?;
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None).map_err(failed)?;
         inherited::mark(&socket);
