@@ -73,12 +73,12 @@ const PATHS: [HotPath; 6] = [
 
 fn main() -> ExitCode {
     let arguments = std::env::args().collect::<Vec<_>>();
-    if let [_, flag, name, ..] = arguments.as_slice() {
-        if flag == "--run" {
-            let (_, _, run) = PATHS.iter().find(|(known, _, _)| known == name).expect("a known path");
-            run();
-            return ExitCode::SUCCESS;
-        }
+    if let [_, flag, name, ..] = arguments.as_slice()
+        && flag == "--run"
+    {
+        let (_, _, run) = PATHS.iter().find(|(known, _, _)| known == name).expect("a known path");
+        run();
+        return ExitCode::SUCCESS;
     }
     let counted = match PATHS.map(|(name, _, _)| count_instructions(name)).into_iter().collect::<io::Result<Vec<_>>>() {
         Ok(counted) => counted,

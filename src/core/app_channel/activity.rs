@@ -178,7 +178,7 @@ impl Activity {
     #[inline]
     pub fn pause(&self) -> Option<Pause> {
         let events = self.shared.pause_events.load(Acquire);
-        if events % 2 == 0 || self.group != MAIN_LOG {
+        if events.is_multiple_of(2) || self.group != MAIN_LOG {
             return None;
         }
         match self.shared.slow_write.load(Acquire) {

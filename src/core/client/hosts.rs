@@ -138,7 +138,7 @@ impl Hosts {
     /// Records a failed attempt. After a round in which all addresses have failed, begins a backoff and returns true.
     pub fn record_failure(&mut self, now: Duration) -> bool {
         self.failed_attempts += 1;
-        let is_round_over = self.failed_attempts % self.addresses.len().max(1) == 0;
+        let is_round_over = self.failed_attempts.is_multiple_of(self.addresses.len().max(1));
         if is_round_over {
             self.due = now + self.backoff.next_delay();
         }

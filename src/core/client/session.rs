@@ -249,10 +249,10 @@ impl<C: Connection> Client<C> {
                 return;
             }
             Request::Follow => {
-                if !std::mem::replace(&mut self.session.is_following, true) {
-                    if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) {
-                        link.put(&ClientRequest::Follow);
-                    }
+                if !std::mem::replace(&mut self.session.is_following, true)
+                    && let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open)
+                {
+                    link.put(&ClientRequest::Follow);
                 }
                 return;
             }

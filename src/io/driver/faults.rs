@@ -114,10 +114,10 @@ impl InjectedFaults {
         if table.cut.contains(&direction) {
             return Delivery::Lost;
         }
-        if let Some(share) = table.lossy.get(&direction).copied() {
-            if table.random.f64() < share {
-                return Delivery::Lost;
-            }
+        if let Some(share) = table.lossy.get(&direction).copied()
+            && table.random.f64() < share
+        {
+            return Delivery::Lost;
         }
         table.slow.get(&direction).map_or(Delivery::Delivered, |by| Delivery::Delayed(*by))
     }

@@ -36,10 +36,9 @@ impl ApplicationState {
 
     /// Decodes the state from a snapshot.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let words = bytes.chunks_exact(8);
-        let is_whole = words.remainder().is_empty();
-        let mut words = words.filter_map(|word| word.try_into().ok().map(u64::from_le_bytes));
-        let digest = words.next().filter(|_| is_whole)?;
+        let (words, []) = bytes.as_chunks() else { return None };
+        let mut words = words.iter().copied().map(u64::from_le_bytes);
+        let digest = words.next()?;
         Some(Self { digest, objects: Objects::decode_words(&mut words)? })
     }
 }

@@ -44,9 +44,8 @@ impl Trace {
 pub fn hash_of(bytes: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64 ^ bytes.len() as u64;
     let mut mix = |word| hash = (hash.rotate_left(5) ^ u64::from_le_bytes(word)).wrapping_mul(0x517c_c1b7_2722_0a95);
-    let words = bytes.chunks_exact(8);
-    let rest = words.remainder();
-    words.filter_map(|word| word.try_into().ok()).for_each(&mut mix);
+    let (words, rest) = bytes.as_chunks();
+    words.iter().copied().for_each(&mut mix);
     if !rest.is_empty() {
         let mut word = [0; 8];
         word[..rest.len()].copy_from_slice(rest);

@@ -150,10 +150,12 @@ impl Transfers {
     pub fn transfer_away(&mut self, voters: BTreeSet<NodeId>, calls: &WaitingCalls<Option<NodeId>>) {
         let is_cancelled = voters.is_empty() && !self.step_down_targets.is_empty();
         self.step_down_targets = voters;
-        if is_cancelled && calls.is_empty() && self.closing_until_ns.is_none() {
-            if let TransferStage::Waiting { .. } = self.stage {
-                self.stage = TransferStage::Idle;
-            }
+        if is_cancelled
+            && calls.is_empty()
+            && self.closing_until_ns.is_none()
+            && let TransferStage::Waiting { .. } = self.stage
+        {
+            self.stage = TransferStage::Idle;
         }
     }
 
@@ -164,11 +166,12 @@ impl Transfers {
 
     /// The connection to `peer` has ended or changed: the TimeoutNow message that makes the peer campaign may be lost.
     pub fn handle_disconnected(&mut self, raw: &mut RawNode<LogView>, peer: NodeId) {
-        if let TransferStage::Started { term, to } = self.stage {
-            if to == peer && is_leader_in(raw, term) {
-                raw.raft.abort_leader_transfer();
-                self.stage = TransferStage::Waiting { term };
-            }
+        if let TransferStage::Started { term, to } = self.stage
+            && to == peer
+            && is_leader_in(raw, term)
+        {
+            raw.raft.abort_leader_transfer();
+            self.stage = TransferStage::Waiting { term };
         }
     }
 
@@ -333,10 +336,10 @@ impl Transfers {
 
     /// Gives up the transfer, so that raft-rs takes proposals again. The caller must end any waiting calls.
     fn abort(&mut self, raw: &mut RawNode<LogView>) {
-        if let TransferStage::Started { term, .. } = self.stage {
-            if is_leader_in(raw, term) {
-                raw.raft.abort_leader_transfer();
-            }
+        if let TransferStage::Started { term, .. } = self.stage
+            && is_leader_in(raw, term)
+        {
+            raw.raft.abort_leader_transfer();
         }
         self.stage = TransferStage::Idle;
         self.requested_target = None;

@@ -55,11 +55,11 @@ impl Reads {
     /// this barrier.
     pub fn add(&mut self, reader: Waiter) {
         self.next_deadline_ns = self.next_deadline_ns.min(reader.deadline_ns);
-        if mutants::on(Mutant::JoinRoundInFlight) {
-            if let Some(round) = self.rounds.back_mut() {
-                round.readers.push(reader);
-                return;
-            }
+        if mutants::on(Mutant::JoinRoundInFlight)
+            && let Some(round) = self.rounds.back_mut()
+        {
+            round.readers.push(reader);
+            return;
         }
         self.waiting.push(reader);
     }

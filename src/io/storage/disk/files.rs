@@ -639,10 +639,10 @@ impl OpenFile {
         if synced.is_ok() {
             self.shared.power.record_sync(&self.path);
         }
-        if synced.is_ok() {
-            if let Some(((FileQueue::Rewrite, number), bytes)) = written {
-                *self.shared.rewrite_synced.lock() = (number, bytes);
-            }
+        if synced.is_ok()
+            && let Some(((FileQueue::Rewrite, number), bytes)) = written
+        {
+            *self.shared.rewrite_synced.lock() = (number, bytes);
         }
     }
 

@@ -128,9 +128,9 @@ pub(super) fn read_group(log_dir: &Path, group: GroupId, records: &[Record]) -> 
                 _ => return Err(damaged("bounds")),
             },
             TERMS => {
-                let words = read_words(payload).filter(|words| words.len() % 2 == 0).ok_or_else(|| damaged("terms"))?;
-                state.terms =
-                    words.chunks_exact(2).map(|pair| TermRun { first_index: pair[0], term: pair[1] }).collect();
+                let words = read_words(payload).ok_or_else(|| damaged("terms"))?;
+                let (runs, []) = words.as_chunks() else { return Err(damaged("terms")) };
+                state.terms = runs.iter().map(|&[first_index, term]| TermRun { first_index, term }).collect();
             }
             HARD_STATE => {
                 let record = HardStateRecord::decode(payload).map_err(|_| damaged("hard state"))?;
@@ -185,11 +185,8 @@ fn encode_words(words: impl IntoIterator<Item = u64>) -> Vec<u8> {
 }
 
 fn read_words(bytes: &[u8]) -> Option<Vec<u64>> {
-    let words = bytes.chunks_exact(8);
-    words
-        .remainder()
-        .is_empty()
-        .then(|| words.map(|word| word.iter().rev().fold(0, |n, b| n << 8 | u64::from(*b))).collect())
+    let (words, []) = bytes.as_chunks() else { return None };
+    Some(words.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 #[cfg(test)]

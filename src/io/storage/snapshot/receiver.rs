@@ -31,12 +31,11 @@ impl Receiver {
         let receiver = |part, parser, writer, blob| Self { part, name: *name, parser, writer, blob, is_refused: false };
         // An earlier attempt may have completed the file, and then a crash or an error kept the node from recording the
         // snapshot in its log.
-        if let Ok(blob) = part.open_complete(name) {
-            if let Ok(parser) = parse_valid_prefix(blob.as_ref()) {
-                if parser.name() == Some(*name) {
-                    return Ok(receiver(part, parser, None, blob));
-                }
-            }
+        if let Ok(blob) = part.open_complete(name)
+            && let Ok(parser) = parse_valid_prefix(blob.as_ref())
+            && parser.name() == Some(*name)
+        {
+            return Ok(receiver(part, parser, None, blob));
         }
         let path = part.path();
         if let Some(blob) = part.reopen().map_err(|error| file_error::snapshot_io(&path, "open", error))? {

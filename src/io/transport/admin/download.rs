@@ -73,11 +73,11 @@ impl ToolCall {
         // The file's checksums are right, so a state that cannot be decoded is from a newer build.
         let refused = |error| CallError::Problem(Problem::new(ProblemKind::Unsupported, format!("{error}")));
         let table = meta.map_err(refused)?.groups;
-        if let Scope::Group(kind, name) = &scope {
-            if table.find(kind, name).is_none() {
-                let reason = format!("the cluster has no group {name:?} of {kind:?}: `aioraft groups` lists all");
-                return Err(CallError::Problem(Problem::new(ProblemKind::Refused, reason)).into());
-            }
+        if let Scope::Group(kind, name) = &scope
+            && table.find(kind, name).is_none()
+        {
+            let reason = format!("the cluster has no group {name:?} of {kind:?}: `aioraft groups` lists all");
+            return Err(CallError::Problem(Problem::new(ProblemKind::Refused, reason)).into());
         }
         let mut downloads = GroupDownloads::new(self, &table, scope);
         downloads.run(connection, &mut backup, is_cancelled)?;

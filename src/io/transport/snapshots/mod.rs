@@ -270,12 +270,13 @@ impl SnapshotTransfers {
     pub fn begin(&self, number: u64, from: NodeId, group: GroupId, term: u64) -> Result<Arc<Mutex<()>>, Refusal> {
         let mut incoming = self.incoming.borrow_mut();
         let of_group = |other: &Incoming| other.group_and_term.filter(|(of, _)| *of == group).map(|(_, term)| term);
-        if let Some((other, other_term)) = incoming.iter().find_map(|other| Some((other, of_group(other)?))) {
-            if other.from != from && other_term >= term {
-                let reason =
-                    format!("node {}, which leads in term {other_term}, is already sending a snapshot", other.from);
-                return Err(Refusal::new(RefusalCode::Snapshot, reason));
-            }
+        if let Some((other, other_term)) = incoming.iter().find_map(|other| Some((other, of_group(other)?)))
+            && other.from != from
+            && other_term >= term
+        {
+            let reason =
+                format!("node {}, which leads in term {other_term}, is already sending a snapshot", other.from);
+            return Err(Refusal::new(RefusalCode::Snapshot, reason));
         }
         abort(&mut incoming, |other| of_group(other).is_some());
         if let Some(this) = incoming.iter_mut().find(|other| other.number == number) {

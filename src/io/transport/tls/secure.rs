@@ -147,16 +147,16 @@ fn explain_alert(alert: AlertDescription) -> String {
 
 /// The configurations for a new connection. Reads the certificates again if their files have changed.
 async fn refresh_configs(peers: &Peers, tls: &Tls) -> Configs {
-    if let Some(check) = tls.begin_check() {
-        if let Some(found) = peers.tasks.blocking(check).await {
-            match tls.finish_check(found, &peers.peer_admission.hello(0).advertise) {
-                Ok(false) => {}
-                Ok(true) => tracing::info!(node = peers.me, "reloaded the TLS certificates"),
-                Err(error) => tracing::error!(
-                    node = peers.me,
-                    "the new certificates cannot be used, so the old ones stay in use: {error}"
-                ),
-            }
+    if let Some(check) = tls.begin_check()
+        && let Some(found) = peers.tasks.blocking(check).await
+    {
+        match tls.finish_check(found, &peers.peer_admission.hello(0).advertise) {
+            Ok(false) => {}
+            Ok(true) => tracing::info!(node = peers.me, "reloaded the TLS certificates"),
+            Err(error) => tracing::error!(
+                node = peers.me,
+                "the new certificates cannot be used, so the old ones stay in use: {error}"
+            ),
         }
     }
     if let Some(warning) = tls.take_role_warning() {

@@ -225,9 +225,9 @@ fn is_scheduled(
 /// Reports an error of `set_result` or `set_exception`, except for InvalidStateError: that means only that the caller
 /// has cancelled the future. Checking for cancellation first would cost one more Python call.
 fn report_set_error(py: Python<'_>, future: &Bound<'_, PyAny>, set: PyResult<()>) {
-    if let Err(error) = set {
-        if !error.is_instance_of::<InvalidStateError>(py) {
-            interrupts::report(py, error, Some(future));
-        }
+    if let Err(error) = set
+        && !error.is_instance_of::<InvalidStateError>(py)
+    {
+        interrupts::report(py, error, Some(future));
     }
 }

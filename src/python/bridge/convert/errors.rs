@@ -245,10 +245,10 @@ pub fn fatal_error(reason: &Fatal, committed: Option<bool>) -> PyErr {
 pub fn stopped_error(py: Python<'_>, reason: &Fatal, commitment: PendingOutcome) -> PyErr {
     let committed = (commitment == PendingOutcome::NotCommitted).then_some(false);
     let error = interrupts::build_error(py, || fatal_error(reason, committed));
-    if commitment == PendingOutcome::NoProposal {
-        if let Err(failed) = error.value(py).setattr("outcome", py.None()) {
-            return failed;
-        }
+    if commitment == PendingOutcome::NoProposal
+        && let Err(failed) = error.value(py).setattr("outcome", py.None())
+    {
+        return failed;
     }
     error
 }

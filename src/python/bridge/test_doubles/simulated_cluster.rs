@@ -221,10 +221,10 @@ impl Guest for PythonGuest {
 
     fn should_continue(&mut self) -> bool {
         self.events += 1;
-        if self.events % EVENTS_PER_SIGNAL_CHECK == 0 {
-            if let Err(error) = Python::attach(|py| py.check_signals()) {
-                self.end(error);
-            }
+        if self.events.is_multiple_of(EVENTS_PER_SIGNAL_CHECK)
+            && let Err(error) = Python::attach(|py| py.check_signals())
+        {
+            self.end(error);
         }
         !self.is_over
     }

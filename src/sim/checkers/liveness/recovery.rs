@@ -29,10 +29,9 @@ impl Checker for Recovery {
             how: CallOutcome::Answered { .. } | CallOutcome::AppliedWithoutResult { .. },
             ..
         } = event
+            && context.now > FAULTS_END_AT + 5 * SECOND
         {
-            if context.now > FAULTS_END_AT + 5 * SECOND {
-                *self.answered.entry(context.machine).or_default() += 1;
-            }
+            *self.answered.entry(context.machine).or_default() += 1;
         }
         Ok(())
     }

@@ -98,10 +98,8 @@ impl ClusterClock {
     /// Takes the reading in the `context` of a vote if it is more recent than this replica's. So a clock that has
     /// jumped ahead is outvoted: the jump makes its reading old.
     pub fn merge_vote(&mut self, context: &[u8], is_in_log: impl Fn(LogId) -> bool) {
-        let mut words = context.chunks_exact(8).filter_map(|word| word.try_into().ok()).map(u64::from_le_bytes);
-        let [Some(index), Some(term), Some(timestamp_ns), Some(age_ns)] = std::array::from_fn(|_| words.next()) else {
-            return;
-        };
+        let ([index, term, timestamp_ns, age_ns, ..], _) = context.as_chunks() else { return };
+        let [index, term, timestamp_ns, age_ns] = [*index, *term, *timestamp_ns, *age_ns].map(u64::from_le_bytes);
         let theirs = Reading { position: (index, term), timestamp_ns, age_ns };
         let recency = |reading: Reading| (reading.position.0, Reverse(reading.age_ns));
         let own = self.reading.filter(|own| is_in_log(own.position));

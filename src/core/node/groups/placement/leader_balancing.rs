@@ -108,7 +108,7 @@ impl LeaderBalancer {
 
     /// Whether this round may transfer a group: the warm-up is over, and the last transfer has had time to show.
     fn may_choose(&self) -> bool {
-        self.reported.is_some() && self.rounds % ROUNDS_PER_TRANSFER == 0
+        self.reported.is_some() && self.rounds.is_multiple_of(ROUNDS_PER_TRANSFER)
     }
 
     /// A peer's reported load, plus what this node has transferred to it since; `None` without a report.

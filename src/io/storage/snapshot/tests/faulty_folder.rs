@@ -165,7 +165,7 @@ impl State {
     fn change(&mut self, change: Change) -> io::Result<()> {
         if !self.step()? {
             // A change that a crash interrupts may or may not take effect. The step's number decides.
-            if self.steps % 2 == 0 {
+            if self.steps.is_multiple_of(2) {
                 change.apply(&mut self.names);
                 self.unsynced.push(change);
             }

@@ -140,10 +140,8 @@ fn remove_stale_socket(path: &Path) -> Result<(), SocketError> {
 impl Drop for SocketFile {
     fn drop(&mut self) {
         let is_ours = fs::symlink_metadata(&self.path).is_ok_and(|found| (found.dev(), found.ino()) == self.id);
-        if is_ours {
-            if let Err(error) = fs::remove_file(&self.path) {
-                tracing::debug!(path = %self.path.display(), "cannot remove the socket for clients: {error}");
-            }
+        if is_ours && let Err(error) = fs::remove_file(&self.path) {
+            tracing::debug!(path = %self.path.display(), "cannot remove the socket for clients: {error}");
         }
     }
 }

@@ -58,10 +58,10 @@ impl Dispatcher<'_> {
         if matches!(backlog.completions.back(), Some(Completion::Stopped { fatal: None })) {
             self.handle.state.lock().lifecycle.drain_until = Some(instant()); // no call needs the state any more
         }
-        if let Some(restoring) = &mut backlog.restoring {
-            if self.handle.has_stopped_applying() {
-                restoring.close(); // the thread ends at its next chunk
-            }
+        if let Some(restoring) = &mut backlog.restoring
+            && self.handle.has_stopped_applying()
+        {
+            restoring.close(); // the thread ends at its next chunk
         }
         for completion in std::mem::take(&mut backlog.completions) {
             match completion {

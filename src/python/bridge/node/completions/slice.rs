@@ -29,7 +29,7 @@ impl Slice {
     /// Counts a cheap step of work. Only every few steps read the clock.
     pub fn step(&mut self) {
         self.steps += 1;
-        if self.steps % STEPS_PER_CLOCK_READ == 0 {
+        if self.steps.is_multiple_of(STEPS_PER_CLOCK_READ) {
             self.read_clock();
         }
     }
