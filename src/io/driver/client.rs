@@ -145,9 +145,11 @@ impl ClientDriver {
         if let Some(home) = &self.home {
             self.client.learn_addresses(|| home.lock());
         }
-        let (now, unapplied_bytes) = (read_clocks(self.started), self.app_channel.completions.unapplied_bytes());
+        let now = read_clocks(self.started);
+        let unapplied_bytes = self.app_channel.completions.unapplied_bytes();
         if let Some(address) = self.client.round(now, self.inbox.proposals.drain(..), requests, unapplied_bytes) {
-            let (is_of_group, trusts_address) = (self.home.is_some(), self.client.trusts_addresses());
+            let is_of_group = self.home.is_some();
+            let trusts_address = self.client.trusts_addresses();
             self.dialling =
                 Some(Box::pin(pool::open_channel(self.dialer.clone(), address, is_of_group, trusts_address)));
         }
@@ -162,7 +164,8 @@ impl ClientDriver {
     /// Waits until the next round is due.
     async fn wait(&mut self) {
         let until = self.started + self.client.next_timer();
-        let (wake, has_more) = (Arc::clone(&self.wake), self.client.has_more());
+        let wake = Arc::clone(&self.wake);
+        let has_more = self.client.has_more();
         tokio::select! {
             biased;
             () = poll_fn(|context| self.poll_network(context)) => {}

@@ -191,7 +191,8 @@ pub fn check(file: &Path) -> Result<Restored, RestoreError> {
         params.plan_group(opened.as_ref(), opened.name().group)?;
         groups += 1;
     }
-    let (index, former) = (backup.main_log.head().index, main_log.former.members.into_keys().collect());
+    let index = backup.main_log.head().index;
+    let former = main_log.former.members.into_keys().collect();
     Ok(Restored { index, begin: main_log.new.begin, former, groups, groups_without_replica, has_tail: backup.has_tail })
 }
 

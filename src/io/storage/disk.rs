@@ -501,7 +501,8 @@ fn read_records(store: &LogStore, sequence: u64) -> Result<Recovered, StorageErr
 
 fn read_group(store: &LogStore, group: GroupId) -> Result<GroupState, StorageError> {
     let mut state = records::read_group(&store.log_dir, group, &scan_records(store, group)?)?;
-    let (truncated, last) = (state.truncated.0, state.last_index);
+    let truncated = state.truncated.0;
+    let last = state.last_index;
     let span = store.peek(|engine| engine.first_index(group).zip(engine.last_index(group)));
     // Truncated entries can reappear if a purge has deleted the file with raft-engine's record of the truncation.
     let is_complete = match span.filter(|(_, found)| *found > truncated) {

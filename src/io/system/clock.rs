@@ -29,7 +29,8 @@ pub fn boottime_ns() -> u64 {
 pub fn boottime_ns() -> u64 {
     use windows_sys::Win32::System::Performance::{QueryPerformanceCounter, QueryPerformanceFrequency};
 
-    let (mut ticks, mut ticks_per_s) = (0, 1);
+    let mut ticks = 0;
+    let mut ticks_per_s = 1;
     // SAFETY: each call writes only to its argument, and cannot fail.
     unsafe {
         QueryPerformanceCounter(&mut ticks);
@@ -75,7 +76,9 @@ mod suspension {
     #[cold]
     fn measure() -> u64 {
         loop {
-            let (before_ns, boottime_ns, after_ns) = (read(Monotonic), read(Boottime), read(Monotonic));
+            let before_ns = read(Monotonic);
+            let boottime_ns = read(Boottime);
+            let after_ns = read(Monotonic);
             if after_ns.saturating_sub(before_ns) <= RESOLUTION_NS {
                 let suspended_ns = boottime_ns.saturating_sub(after_ns);
                 return SUSPENDED_NS.fetch_max(suspended_ns, Ordering::Relaxed).max(suspended_ns);

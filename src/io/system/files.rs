@@ -152,7 +152,8 @@ mod system {
     }
 
     pub fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
-        let (mut source, mut target) = (File::open(from)?, File::create(to)?);
+        let mut source = File::open(from)?;
+        let mut target = File::create(to)?;
         // A locked file cannot be read. Those of a data directory are empty.
         if source.metadata()?.len() > 0 {
             io::copy(&mut source, &mut target)?;

@@ -81,12 +81,14 @@ pub(super) async fn run(peers: Rc<Peers>, listener: TcpListener) {
 fn spawn_handshake(peers: &Rc<Peers>, handshakes: &PendingHandshakes, stream: TcpStream, from: SocketAddr) {
     // The new task cannot run until the current task yields, so it is in the list before it can end.
     let task = peers.tasks.spawn(handle_connection(Rc::clone(peers), Rc::clone(handshakes), stream, from));
-    let (mut handshakes, source) = (handshakes.borrow_mut(), source_of(from));
+    let mut handshakes = handshakes.borrow_mut();
+    let source = source_of(from);
     handshakes.extend(task.map(|task| PendingHandshake { source, task }));
     if let Some(evicted_source) = evict_if_full(&mut handshakes, source, &peers.options) {
         peers.limits.record_refusal(Limit::Handshakes);
         if peers.may_log_unauthenticated((evicted_source, "crowded")) {
-            let (per_address_max, total_max) = (peers.options.handshakes_per_address_max, peers.options.handshakes_max);
+            let per_address_max = peers.options.handshakes_per_address_max;
+            let total_max = peers.options.handshakes_max;
             tracing::warn!(
                 node = peers.me,
                 from = %evicted_source,

@@ -54,7 +54,8 @@ impl ConfigChange {
             ids.sort_unstable();
             ids
         };
-        let (added, removed) = (ids_only_in(&after, before), ids_only_in(before, &after));
+        let added = ids_only_in(&after, before);
+        let removed = ids_only_in(before, &after);
         Ok(Self { conf_state: sorted_conf_state(after.conf().to_conf_state()), added, removed, step })
     }
 

@@ -390,7 +390,8 @@ impl RawNode {
     /// The node's role, term and indexes.
     fn __repr__(&self) -> String {
         let raft = &self.node.raft;
-        let (committed, applied) = (raft.raft_log.committed, raft.raft_log.applied);
+        let committed = raft.raft_log.committed;
+        let applied = raft.raft_log.applied;
         let stopped = if self.failure.is_some() { ", stopped" } else { "" };
         format!(
             "<RawNode {}: {:?} in term {}, committed {committed}, applied {applied}{stopped}>",

@@ -55,8 +55,10 @@ delegate! {
 
     /// The first, last, committed and applied indexes.
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        let (first, last) = (self.first_index(py)?, self.last_index(py)?);
-        let (committed, applied) = (self.committed(py)?, self.applied(py)?);
+let first = self.first_index(py)?;
+let last = self.last_index(py)?;
+let committed = self.committed(py)?;
+let applied = self.applied(py)?;
         Ok(format!("<RaftLog {first} to {last}, committed {committed}, applied {applied}>"))
     }
 

@@ -266,7 +266,8 @@ impl MemStorage {
         let Some(first) = entries.first().map(|entry| entry.index) else { return Ok(()) };
         check_has_successor(&[entries.last().map_or(0, |entry| entry.index)])?;
         let memory = self.0.lock();
-        let (begin, end) = (memory.first_index().map_err(errors::to_py)?, memory.last_index().map_err(errors::to_py)?);
+        let begin = memory.first_index().map_err(errors::to_py)?;
+        let end = memory.last_index().map_err(errors::to_py)?;
         if first < begin || first > end + 1 || !messages::are_contiguous(&entries, first) {
             return Err(PyValueError::new_err(format!(
                 "entries from {first} on do not fit a log from {begin} to {end}: they must begin in it or directly \

@@ -34,7 +34,8 @@ impl World {
         }
         let current = self.addresses_by_node();
         for machine in machines {
-            let (own_id, own_address) = (self.machines[machine].node, self.address(machine));
+            let own_id = self.machines[machine].node;
+            let own_address = self.address(machine);
             // A real node that is not a member yet asks its seeds for the current list when it starts.
             let is_member = self.machines[machine].process.as_ref().is_some_and(|process| process.is_formed());
             for (id, address) in &mut self.machines[machine].launch.listed {

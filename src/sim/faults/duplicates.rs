@@ -56,7 +56,8 @@ impl World {
     pub(crate) fn schedule_duplicates(&mut self, machine: MachineId, lasts: Time) {
         for at in (self.now..self.now + lasts).step_by(BURST_INTERVAL as usize) {
             let Some(process) = &self.machines[machine].process else { return };
-            let (pid, received) = (process.pid, &process.network.received);
+            let pid = process.pid;
+            let received = &process.network.received;
             let oldest = if self.rng.bool() { 0 } else { received.len().saturating_sub(RECENT_PACKETS) };
             let first = self.rng.usize(oldest..=received.len());
             let burst = received[first..].iter().take(self.rng.usize(1..=BURST_PACKETS_MAX));

@@ -72,14 +72,16 @@ impl Plan {
     pub(crate) fn draw_partial_failures(&mut self, rng: &mut Rng) {
         self.draw_steady_load(rng);
         let machine = rng.usize(0..self.nodes);
-        let (leader, lasts) = (Target::LeaderOr(machine), FAULTS_END_AT - FAULTS_BEGIN);
+        let leader = Target::LeaderOr(machine);
+        let lasts = FAULTS_END_AT - FAULTS_BEGIN;
         let mut shown_at = FAULTS_BEGIN + SHOWN_WITHIN;
         match rng.u32(0..6) {
             0 => self.add_at_beginning(Fault::HangDisk { target: leader }),
             1 => {
                 // The leader can never admit the machine that restarts, because it cannot store that start.
                 self.add_at_beginning(Fault::HangDisk { target: leader });
-                let (target, down) = (Target::Machine(machine), ELECTION_TIMEOUT);
+                let target = Target::Machine(machine);
+                let down = ELECTION_TIMEOUT;
                 let at = FAULTS_BEGIN + rng.u64(1..8) * ELECTION_TIMEOUT;
                 self.faults.push(scheduled(at, Fault::Crash { target, kind: Crash::Kill, after: 0, down }));
             }
@@ -87,7 +89,8 @@ impl Plan {
             3 => self.add_at_beginning(Fault::DeployFaultyBuild { machine, refused_after: SHOWN_WITHIN + SECOND }),
             4 => {
                 // It misses a snapshot, which then takes long to arrive. The trail spares the other followers one.
-                let (target, down) = (Target::Machine(machine), 5 * SECOND);
+                let target = Target::Machine(machine);
+                let down = 5 * SECOND;
                 self.add_at_beginning(Fault::Crash { target, kind: Crash::Kill, after: 0, down });
                 self.take_snapshots_every(20);
                 (self.has_slow_snapshots, self.tuning.snapshot_trail) = (true, 20);
@@ -188,7 +191,8 @@ impl World {
     /// The members that the status of the node on this machine does not count.
     pub(crate) fn impairments_shown_on(&self, machine: MachineId) -> Vec<(NodeId, Impairment)> {
         let Some(process) = &self.machines[machine].process else { return Vec::new() };
-        let (node, routes) = (&process.node, process.network.routes());
+        let node = &process.node;
+        let routes = process.network.routes();
         let members = node.main_log().engine.membership().members.keys();
         members.filter_map(|id| Some((*id, node.impairment_of(*id, &routes)?))).collect()
     }

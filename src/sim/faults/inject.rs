@@ -388,7 +388,8 @@ impl World {
             return;
         }
         let status = process.node.main_log().engine.status();
-        let (term, last) = (status.term, status.last_index);
+        let term = status.term;
+        let last = status.last_index;
         let mut message = Message { from: sender, to: process.id, term, ..Default::default() };
         let entry = |index| Entry { index, term, ..Default::default() };
         let kind = match forgery {

@@ -148,7 +148,8 @@ impl World {
                 Err(error) => panic!("machine {machine} cannot be recovered: {error}"),
             };
             let group = &opened.groups[&MAIN_LOG];
-            let (begin, end) = (group.truncated, group.last_index + 1);
+            let begin = group.truncated;
+            let end = group.last_index + 1;
             let log = opened.reader.entries(MAIN_LOG, begin.0 + 1, end, u64::MAX).expect("it was opened");
             before = Some((begin, log));
             match self.rng.u32(0..4) {

@@ -56,7 +56,8 @@ impl Host {
         home: Option<AppChannel>,
         application: Box<dyn Wake>,
     ) -> AppChannel {
-        let (remote, settings) = (self.0.callers.remotes.all.len(), options.settings());
+        let remote = self.0.callers.remotes.all.len();
+        let settings = options.settings();
         let app_channel = self.0.new_app_channel(0, initial_status(), (HostedEvent::ClientCalled, remote), application);
         self.0.callers.remotes.all.push(Remote::hosted(HostedClient {
             owner,

@@ -74,7 +74,8 @@ impl World {
     /// Sends a frame to each peer for which the interval is over, or the connection or the memory is new.
     pub(crate) fn send_keepalives(&mut self, process: &mut Process) {
         let Some(hosted) = &mut process.hosted else { return };
-        let (own, memory) = (process.pid.machine, hosted.keepalives.memory.get());
+        let own = process.pid.machine;
+        let memory = hosted.keepalives.memory.get();
         for (peer, id) in process.network.peers.iter().filter_map(|(peer, it)| Some((*peer, it.route()?))) {
             let last = hosted.keepalives.sent.get(&peer);
             if last.is_some_and(|(at, on, sent)| self.now < at + INTERVAL && (*on, *sent) == (id, memory)) {
@@ -82,7 +83,8 @@ impl World {
             }
             let Some(connection) = self.network.connections.get(&id).filter(|it| !it.is_dead) else { continue };
             let end = connection.end_of(process.pid);
-            let (to, at) = (connection.ends[1 - end], connection.streams[end].last_arrival);
+            let to = connection.ends[1 - end];
+            let at = connection.streams[end].last_arrival;
             if !self.network.is_blocked(own, to.machine) {
                 hosted.keepalives.sent.insert(peer, (self.now, id, memory));
                 let keepalive = Keepalive { from: process.id, wall_ns: self.clock_reading(own).clock.wall_ns, memory };

@@ -47,7 +47,8 @@ impl Host {
     /// On loopback: the machine that stands for this node.
     pub(super) fn place_on_loopback(&mut self, options: &NodeOptions) -> Option<MachineId> {
         let Listen::Address(address) = &options.listen else { return None };
-        let (address, machines) = (address.parse().ok()?, &self.0.hosting().loopback.as_ref()?.machines);
+        let address = address.parse().ok()?;
+        let machines = &self.0.hosting().loopback.as_ref()?.machines;
         let known = options.data_dir.as_ref().and_then(|dir| machines.get(dir).copied());
         let machine = known.unwrap_or_else(|| self.add_machine());
         self.0.machines[machine].clock = self.0.machines[0].clock.clone();

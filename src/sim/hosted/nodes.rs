@@ -127,7 +127,8 @@ impl World {
 
         // A work mark lives while work under a node's locks may go on (rule L4). If an earlier node's mark on this
         // machine is still alive, the new node records that its previous start lingers.
-        let (work_mark, marks) = (Arc::new(()) as Arc<dyn Send + Sync>, &mut self.hosting().work_marks);
+        let work_mark = Arc::new(()) as Arc<dyn Send + Sync>;
+        let marks = &mut self.hosting().work_marks;
         marks.retain(|(_, mark)| mark.strong_count() > 0);
         if marks.iter().any(|(earlier, _)| earlier.machine == owner.machine) {
             let record = &mut members.borrow_mut().record;
@@ -149,7 +150,8 @@ impl World {
             Process::new(pid, options, node, (writer, reader), app_channel.cursor.clone(), app_channel.results.clone());
         let mut app_channels = AppChannels::new(app_channel.clone());
         app_channels.deliver(MAIN_LOG, Completion::Listening { address: self.hosting().address(pid.machine) });
-        let (dispatch, keepalives) = (options.dispatch.clone(), Keepalives::default());
+        let dispatch = options.dispatch.clone();
+        let keepalives = Keepalives::default();
         process.hosted = Some(HostedNode {
             app_channels,
             dispatch,
@@ -197,7 +199,8 @@ impl World {
             Output::RefuseClient { connection, .. } => self.close_wire(connection, true),
             Output::AnswerStatus { group, connection, call } => {
                 let status = process.serve_app_channels(|mut service| service.status_for_client(group, connection))?;
-                let (index, answer) = (status.application_applied, &status.encode_to_vec());
+                let index = status.application_applied;
+                let answer = &status.encode_to_vec();
                 self.send_reply(connection, Reply::Answered { call, index, answer });
             }
             other => return Some(other),

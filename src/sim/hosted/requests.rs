@@ -18,7 +18,8 @@ impl Host {
     pub fn send_request(&mut self, from: usize, call: ToolCall) -> u64 {
         let world = &mut self.0;
         world.hosting().last_request += 1;
-        let (number, timeout) = (world.hosting().last_request, call.timeout.as_nanos() as Time);
+        let number = world.hosting().last_request;
+        let timeout = call.timeout.as_nanos() as Time;
         let to = (0..world.machines.len()).find(|machine| world.address(*machine) == call.address);
         let to = to.filter(|to| !world.network.has_partition(from, *to) && !world.machines[*to].faults.is_off);
         let receiver = to.and_then(|to| Some(world.machines[to].process.as_ref()?.pid));

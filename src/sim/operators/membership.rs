@@ -403,7 +403,8 @@ impl World {
     /// A machine asks for membership by name, with the identity of the data directory that it will create.
     fn choose_join_by_name(&mut self, machine: MachineId) -> Option<ChangeRequest> {
         let machine = self.free_machine(machine)?;
-        let (name, identity) = (name(machine), self.rng.u128(1..));
+        let name = name(machine);
+        let identity = self.rng.u128(1..);
         let metadata = Metadata::from([(NAME_KEY.to_owned(), name.clone())]);
         let member =
             Member { identity, address: self.address(machine), metadata, auto_promote: true, ..Member::default() };
@@ -483,7 +484,8 @@ impl World {
         }
         self.callers.operator.has_moved = true;
         self.machines[machine].launch.port += 1;
-        let (node, address) = (self.machines[machine].node, self.address(machine));
+        let node = self.machines[machine].node;
+        let address = self.address(machine);
         self.machines[machine].launch.listed.insert(node, address);
         self.kill(machine, down);
     }

@@ -102,7 +102,8 @@ impl LogSource for NodeAtOnce<'_> {
 impl World {
     /// Sometimes keeps this process's snapshot as a base, or writes a point-in-time backup with its log.
     pub(crate) fn back_up_point_in_time(&mut self, pid: ProcessId) {
-        let (machine, point_in_time_backups) = (&self.machines[pid.machine], &mut self.callers.point_in_time_backups);
+        let machine = &self.machines[pid.machine];
+        let point_in_time_backups = &mut self.callers.point_in_time_backups;
         let Some(process) = machine.process.as_ref().filter(|_| point_in_time_backups.rng.u32(0..BACKUP_EVERY) == 0)
         else {
             return;
@@ -125,7 +126,8 @@ impl World {
         for ids in [&mut conf.voters, &mut conf.learners, &mut conf.voters_outgoing, &mut conf.learners_next] {
             ids.sort_unstable();
         }
-        let (engine, application) = (state.digest_with(&state.conf_state), restore(&file).digest);
+        let engine = state.digest_with(&state.conf_state);
+        let application = restore(&file).digest;
         self.figures.point_in_time_backups += 1;
         self.report(pid.machine, &MachineEvent::PointInTimeBackup { index: file.name().index, engine, application });
     }

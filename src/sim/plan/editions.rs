@@ -60,7 +60,8 @@ impl Plan {
                 plan.draw_names(&mut rng);
             }
             if edition >= 8 && rng.u32(0..4) == 0 {
-                let (at, survivor) = (rng.u64(12 * SECOND..FAULTS_END_AT - 12 * SECOND), rng.usize(0..plan.machines()));
+                let at = rng.u64(12 * SECOND..FAULTS_END_AT - 12 * SECOND);
+                let survivor = rng.usize(0..plan.machines());
                 plan.faults.push(scheduled(at, Fault::LoseQuorum { survivor }));
             }
         }

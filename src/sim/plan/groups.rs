@@ -22,7 +22,8 @@ impl Plan {
     pub(super) fn draw_lost_groups(&mut self, rng: &mut Rng) {
         self.draw_remotes(rng);
         (self.groups, self.remotes) = (5, 3);
-        let (survivor, from) = (rng.usize(0..self.nodes), rng.u64(1500..3500) * MS);
+        let survivor = rng.usize(0..self.nodes);
+        let from = rng.u64(1500..3500) * MS;
         let lost_at = rng.u64(8 * SECOND..20 * SECOND);
         self.faults = vec![
             scheduled(from, Fault::Isolate { target: Target::Machine(survivor), lasts: lost_at + SECOND - from }),
@@ -42,7 +43,8 @@ impl Plan {
         self.tuning.absence_timeout = Duration::from_millis(500);
         (self.has_node_sessions, self.session_ttl) = (self.edition >= 33, self.session_ttl.max(SECOND));
         for at in (6 * SECOND..FAULTS_END_AT - 3 * SECOND).step_by(3 * SECOND as usize) {
-            let (target, lasts) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(1000..2500) * MS);
+            let target = Target::Machine(rng.usize(0..self.nodes));
+            let lasts = rng.u64(1000..2500) * MS;
             self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
         }
     }

@@ -35,7 +35,8 @@ impl Plan {
         self.faults.clear();
         let mut at = LEADER_ELECTED_BY;
         while at < FAULTS_END_AT - 2 * SECOND {
-            let (target, lasts) = (Target::LeaderOr(rng.usize(0..self.nodes)), rng.u64(1..300) * MS);
+            let target = Target::LeaderOr(rng.usize(0..self.nodes));
+            let lasts = rng.u64(1..300) * MS;
             let fault = match rng.u32(0..6) {
                 0 => Fault::Pause { target, lasts },
                 1 => Fault::SlowDisk { target, fsync: lasts, lasts },
@@ -69,7 +70,8 @@ pub(super) fn add_transfers(rng: &mut Rng, nodes: usize, faults: &mut Vec<Schedu
     }
     // Some transfers go to a node that is suspended at that moment, and the call has no deadline.
     for _ in 0..*pick(rng, &[0, 0, 0, 2]) {
-        let (at, to) = (rng.u64(5 * SECOND..FAULTS_END_AT - 5 * SECOND), rng.usize(0..nodes));
+        let at = rng.u64(5 * SECOND..FAULTS_END_AT - 5 * SECOND);
+        let to = rng.usize(0..nodes);
         let target = Target::LeaderOr((to + 1) % nodes);
         faults.push(scheduled(at, Fault::Pause { target: Target::Machine(to), lasts: 4 * SECOND }));
         faults.push(scheduled(at + MS, Fault::Transfer { target, to: Some(to), timeout: None }));

@@ -46,7 +46,8 @@ impl Plan {
         }
         self.take_snapshots_every(*pick(rng, &[5, 20]));
         for at in (5 * SECOND..FAULTS_END_AT - 4 * SECOND).step_by(4 * SECOND as usize) {
-            let (target, lasts) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(100..1000) * MS);
+            let target = Target::Machine(rng.usize(0..self.nodes));
+            let lasts = rng.u64(100..1000) * MS;
             self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
         }
     }
@@ -63,8 +64,10 @@ impl Plan {
             // No other fault begins in the idle period. Those timed from a stage of the bootstrap have no known time.
             self.faults.retain(|it| it.since != Since::Beginning || !(from..until).contains(&it.at));
             let machine = rng.usize(0..self.nodes);
-            let (target, lasts) = (Target::LeaderOr(machine), rng.u64(500..3000) * MS);
-            let (lost_at, apart) = (until - rng.u64(0..500) * MS, rng.u64(0..5) * MS);
+            let target = Target::LeaderOr(machine);
+            let lasts = rng.u64(500..3000) * MS;
+            let lost_at = until - rng.u64(0..500) * MS;
+            let apart = rng.u64(0..5) * MS;
             let loss = match rng.u32(0..5) {
                 0 => Fault::Pause { target, lasts },
                 1 => Fault::Crash { target, kind: Crash::PowerLoss, after: rng.u32(0..60), down: lasts },

@@ -84,7 +84,8 @@ impl Plan {
     /// Restarts a node twice, and then rolls its disk back to a time before both restarts. Its peers have then seen a
     /// higher boot number than the disk has.
     pub(super) fn draw_old_disk(&mut self, rng: &mut Rng) {
-        let (target, copied) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(6 * SECOND..30 * SECOND));
+        let target = Target::Machine(rng.usize(0..self.nodes));
+        let copied = rng.u64(6 * SECOND..30 * SECOND);
         let crash = Fault::Crash { target, kind: Crash::Kill, after: 0, down: 300 * MS };
         let old = scheduled(copied + 8 * SECOND, Fault::RollBack { target, copied, down: 300 * MS });
         self.faults.extend([scheduled(copied + SECOND, crash), scheduled(copied + 4 * SECOND, crash), old]);
@@ -95,7 +96,8 @@ impl Plan {
     pub(super) fn draw_crashes_during_removals(&mut self, rng: &mut Rng) {
         self.has_change_faults = true;
         for step in 1..self.nodes as u64 {
-            let (at, down) = (5 * SECOND * step + rng.u64(0..SECOND), rng.u64(100..1000) * MS);
+            let at = 5 * SECOND * step + rng.u64(0..SECOND);
+            let down = rng.u64(100..1000) * MS;
             let target = Target::LeaderOr(rng.usize(0..self.nodes));
             let ask = if rng.bool() { PlannedChange::Remove } else { PlannedChange::Demote };
             let removal = Fault::Change { at: target, ask, timeout: Some(4 * SECOND), twice: false };
@@ -125,7 +127,8 @@ impl Plan {
         let mut at = 14 * SECOND;
         while at < FAULTS_END_AT - 4 * SECOND {
             let target = Target::LeaderOr(rng.usize(0..self.nodes));
-            let (after, down) = (rng.u32(0..30), rng.u64(20..200) * MS);
+            let after = rng.u32(0..30);
+            let down = rng.u64(20..200) * MS;
             self.faults
                 .push(scheduled(at, Fault::SlowDisk { target, fsync: rng.u64(100..500) * MS, lasts: 3 * SECOND }));
             self.faults.push(scheduled(at + MS, Fault::Crash { target, kind: Crash::PowerLoss, after, down }));
@@ -138,14 +141,16 @@ impl Plan {
 pub(super) fn draw_bootstrap_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     let mut faults = Vec::new();
     for _ in 0..rng.usize(1..2 * nodes) {
-        let (from, lasts) = (rng.usize(0..nodes), rng.u64(0..8 * SECOND));
+        let from = rng.usize(0..nodes);
+        let lasts = rng.u64(0..8 * SECOND);
         let to = (from + rng.usize(1..nodes)) % nodes;
         let fault = Fault::Cut { from, to, one_way: rng.u32(0..3) == 0, lasts };
         faults.push(scheduled(rng.u64(0..SECOND), fault));
     }
     for _ in 0..rng.usize(1..4) {
         // Kinds of `draw_fault`: power loss, kill, broken connection, and most often a wiped disk or wrong members.
-        let (at, kind) = (rng.u64(0..6 * SECOND), *pick(rng, &[0, 2, 11, 15, 15, 15]));
+        let at = rng.u64(0..6 * SECOND);
+        let kind = *pick(rng, &[0, 2, 11, 15, 15, 15]);
         faults.push(scheduled(at, draw_fault(rng, kind, nodes, at)));
     }
     faults
@@ -156,7 +161,8 @@ pub(super) fn draw_faults_between_stages(rng: &mut Rng, nodes: usize) -> Vec<Sch
     let draw_one = |rng: &mut Rng| {
         // Each initial member stores up to two stages. The kinds of `draw_fault` are power loss, kill, partition, cut
         // link, broken connection, and a wiped disk or wrong members.
-        let (since, kind) = (Since::Stage(rng.u32(1..=2 * nodes as u32)), *pick(rng, &[0, 2, 6, 8, 11, 15]));
+        let since = Since::Stage(rng.u32(1..=2 * nodes as u32));
+        let kind = *pick(rng, &[0, 2, 6, 8, 11, 15]);
         ScheduledFault { since, at: rng.u64(0..50) * MS, fault: draw_fault(rng, kind, nodes, 0) }
     };
     (0..rng.usize(1..6)).map(|_| draw_one(rng)).collect()

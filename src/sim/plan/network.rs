@@ -39,7 +39,8 @@ impl Plan {
     /// others.
     pub(super) fn draw_dead_connections(&mut self, rng: &mut Rng) {
         for _ in 0..*pick(rng, &[1, 3, 10]) {
-            let (at, one) = (rng.u64(SECOND..FAULTS_END_AT - SECOND), rng.usize(0..self.nodes));
+            let at = rng.u64(SECOND..FAULTS_END_AT - SECOND);
+            let one = rng.usize(0..self.nodes);
             let all = rng.bool();
             let others = (0..self.nodes).filter(|other| *other != one && (all || *other == (one + 1) % self.nodes));
             self.faults.extend(others.map(|other| scheduled(at, Fault::Stall { one, other })));
@@ -57,7 +58,8 @@ impl Plan {
         }
         self.take_snapshots_every(*pick(rng, &[5, 20]));
         for at in (5 * SECOND..FAULTS_END_AT - 5 * SECOND).step_by(5 * SECOND as usize) {
-            let (target, lasts) = (Target::Machine(order[0]), rng.u64(500..4000) * MS);
+            let target = Target::Machine(order[0]);
+            let lasts = rng.u64(500..4000) * MS;
             self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
         }
     }

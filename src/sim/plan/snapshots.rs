@@ -61,7 +61,8 @@ impl Plan {
         self.faults.clear();
         for at in (6 * SECOND..FAULTS_END_AT - 6 * SECOND).step_by(6 * SECOND as usize) {
             let machine = rng.usize(0..self.nodes);
-            let (target, lasts) = (Target::Machine(machine), rng.u64(300..1500) * MS);
+            let target = Target::Machine(machine);
+            let lasts = rng.u64(300..1500) * MS;
             let others = ((1 << self.nodes) - 1) & !(1 << machine);
             self.faults.extend([
                 scheduled(at, Fault::Partition { mask: others, one_way: true, lasts }),

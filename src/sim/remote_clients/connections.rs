@@ -122,7 +122,8 @@ impl World {
         if process.node.is_closing() {
             return refused("the node closes");
         }
-        let (peer_admission, welcome) = (&process.network.peer_admission, process.network.peer_admission.hello(0));
+        let peer_admission = &process.network.peer_admission;
+        let welcome = process.network.peer_admission.hello(0);
         let offer = HandshakeOffer::new(Hello::for_non_node(&welcome.cluster, Role::Client));
         if let Err(refusal) = check_non_node(&welcome, &offer, address.is_local(), peer_admission) {
             return refused(&refusal.reason);
@@ -187,7 +188,8 @@ impl World {
             if !requests.is_empty() {
                 let lag = if self.now < FAULTS_END_AT { remotes.rng.u64(0..=wire.lag) } else { 0 };
                 wire.arrivals.0 = wire.arrivals.0.max(self.now + latency + lag);
-                let (at, host) = (wire.arrivals.0, wire.host);
+                let at = wire.arrivals.0;
+                let host = wire.host;
                 let arrival = NetworkEvent::ClientRequests { connection, requests };
                 self.schedule(at, ScheduledEvent::Arrival(host, Box::new(arrival)));
             }
@@ -254,7 +256,8 @@ impl World {
 
     /// Answers a client's heartbeat with those parts of a node's status on which the client's decisions depend.
     pub(crate) fn answer_heartbeat(&mut self, process: &Process, group: GroupId, connection: ConnectionId, call: u64) {
-        let (node, routes) = (&process.node, process.routes());
+        let node = &process.node;
+        let routes = process.routes();
         let engine = &node.group(group).unwrap_or(node.main_log()).engine;
         let application = process.groups.applications.get(&group);
         let index = application.map_or(process.application.applied, |application| application.final_state().0);
@@ -305,7 +308,8 @@ impl World {
         let latency = self.draw_remote_latency();
         let Some(wire) = self.callers.remotes.wires.get_mut(&connection) else { return };
         wire.arrivals.1 = wire.arrivals.1.max(self.now + latency);
-        let (at, remote) = (wire.arrivals.1, wire.remote);
+        let at = wire.arrivals.1;
+        let remote = wire.remote;
         self.schedule(at, ScheduledEvent::Remote(remote, Box::new(event)));
     }
 

@@ -67,7 +67,8 @@ impl World {
 
     /// Starts the [`Client`] of a remote client.
     pub(crate) fn start_client(&mut self, remote: usize, settings: ClientSettings) {
-        let (now, timeout) = (self.remote_clock_reading(remote), settings.silence_timeout.as_nanos() as Time);
+        let now = self.remote_clock_reading(remote);
+        let timeout = settings.silence_timeout.as_nanos() as Time;
         let running = RunningClient {
             client: Client::new(settings, self.callers.remotes.rng.u64(..), now),
             inbox: InboxBatch::default(),
@@ -130,7 +131,8 @@ impl World {
 
     /// Passes at most one event of a connection to the client, and runs a round.
     fn remote_round(&mut self, remote: usize) {
-        let (now, time) = (self.remote_clock_reading(remote), self.now);
+        let now = self.remote_clock_reading(remote);
+        let time = self.now;
         let Some(mut running) = self.callers.remotes.all[remote].running.take_if(|it| it.round_at == time) else {
             return;
         };

@@ -137,7 +137,8 @@ impl Objects {
             let key = words.next()?;
             let object = match kind(key) {
                 ObjectKind::Register => {
-                    let (is_set, value) = (words.next()?, words.next()?);
+                    let is_set = words.next()?;
+                    let value = words.next()?;
                     Object::Register((is_set == 1).then_some(value))
                 }
                 ObjectKind::Counter => Object::Counter(words.next()?),
@@ -176,7 +177,11 @@ pub fn encode(call: u64, operation: Operation, padding: usize) -> Vec<u8> {
 /// Decodes what [`encode`] encoded.
 pub fn decode(bytes: &[u8]) -> Option<(u64, Operation)> {
     let word = |at: usize| bytes.get(8 * at..8 * at + 8)?.try_into().ok().map(u64::from_le_bytes);
-    let (call, key, kind, first, second) = (word(0)?, word(1)?, word(2)?, word(3)?, word(4)?);
+    let call = word(0)?;
+    let key = word(1)?;
+    let kind = word(2)?;
+    let first = word(3)?;
+    let second = word(4)?;
     let action = match kind {
         0 => ObjectAction::Write(first),
         1 => ObjectAction::CompareAndSet(first.checked_sub(1), second),

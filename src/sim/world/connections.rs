@@ -123,7 +123,9 @@ impl World {
             }
             return self.redial(from, peer, MS);
         };
-        let (id, pid, ours) = (process.id, process.pid, Rc::new(process.network.peer_admission.hello(hello.from)));
+        let id = process.id;
+        let pid = process.pid;
+        let ours = Rc::new(process.network.peer_admission.hello(hello.from));
         let admitted = check_hello(process, &ours, hello);
         let latency = self.draw_latency(to, from.machine);
         match admitted {
@@ -140,7 +142,8 @@ impl World {
                 self.trace_refusal(id, hello.from, &refusal.reason);
                 // The node may have learned that it is no longer a member.
                 self.wake_soon(to);
-                let (code, reason) = (refusal.code, refusal.reason);
+                let code = refusal.code;
+                let reason = refusal.reason;
                 let refused = NetworkEvent::Refused { peer, by_us: false, dialled: true, code, reason };
                 self.schedule(self.now + latency, ScheduledEvent::Arrival(from, Box::new(refused)));
                 self.redial(from, peer, latency);
@@ -169,15 +172,18 @@ impl World {
     pub(super) fn handle_welcome(&mut self, id: ConnectionId) {
         // If the connection broke during the handshake, `close_local` has already scheduled the next dial.
         let Some(connection) = self.network.connections.get(&id).filter(|it| it.open[DIALLER]) else { return };
-        let (ends, hellos) = (connection.ends, connection.hellos.clone());
-        let (dialler, peer) = (ends[DIALLER], hellos[DIALLER].to);
+        let ends = connection.ends;
+        let hellos = connection.hellos.clone();
+        let dialler = ends[DIALLER];
+        let peer = hellos[DIALLER].to;
         let is_lost = connection.is_dead || !connection.open[ACCEPTOR];
         if is_lost || self.network.is_blocked(ends[ACCEPTOR].machine, dialler.machine) {
             self.hang_up(id, DIALLER);
             return self.redial(dialler, peer, SECOND);
         }
         let Some(process) = self.process(dialler) else { return self.hang_up(id, DIALLER) };
-        let (own_id, admitted) = (process.id, check_hello(process, &hellos[DIALLER], &hellos[ACCEPTOR]));
+        let own_id = process.id;
+        let admitted = check_hello(process, &hellos[DIALLER], &hellos[ACCEPTOR]);
         match admitted {
             Ok(false) => {
                 self.schedule(self.now + RECORD_POLL, ScheduledEvent::Welcome(id));
@@ -209,7 +215,8 @@ impl World {
     /// connection.
     pub(super) fn handle_confirm(&mut self, id: ConnectionId) {
         let Some(connection) = self.network.connections.get(&id).filter(|it| it.open[ACCEPTOR]) else { return };
-        let (ends, hello) = (connection.ends, Rc::clone(&connection.hellos[DIALLER]));
+        let ends = connection.ends;
+        let hello = Rc::clone(&connection.hellos[DIALLER]);
         let acceptor = ends[ACCEPTOR];
         let is_lost = connection.is_dead || !connection.open[DIALLER];
         let is_lost = is_lost || self.network.is_blocked(ends[DIALLER].machine, acceptor.machine);
@@ -227,7 +234,8 @@ impl World {
     fn admit(&mut self, process: &mut Process, id: ConnectionId, end: usize) -> bool {
         let Some(connection) = self.network.connections.get(&id) else { return false };
         let hello = Rc::clone(&connection.hellos[1 - end]);
-        let (peer, boot) = (hello.from, hello.boot);
+        let peer = hello.from;
+        let boot = hello.boot;
         let peer_machine = connection.ends[1 - end].machine;
         let peer_address = self.address(peer_machine);
         // The boot number of the peer's process at the far end of the connection `other`.
@@ -300,7 +308,8 @@ impl World {
         // The dialler dials again, even if the connection was still in its handshake.
         if end == DIALLER {
             let backoffs = if has_lasted { 0..MS } else { REDIAL_MIN / 2..REDIAL_MIN };
-            let (pid, backoff) = (process.pid, self.rng.u64(backoffs));
+            let pid = process.pid;
+            let backoff = self.rng.u64(backoffs);
             self.schedule(self.now + backoff, ScheduledEvent::Dial(pid, peer));
         }
     }
@@ -309,7 +318,8 @@ impl World {
     pub(super) fn hang_up(&mut self, id: ConnectionId, end: usize) {
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
         connection.open[end] = false;
-        let (from, to) = (connection.ends[end].machine, connection.ends[1 - end].machine);
+        let from = connection.ends[end].machine;
+        let to = connection.ends[1 - end].machine;
         if !connection.open[1 - end] {
             self.network.connections.remove(&id);
             return;
@@ -390,7 +400,8 @@ impl World {
     /// `deliver_stalled`.
     pub(crate) fn deliver(&mut self, id: ConnectionId, sender: usize) {
         let Some(connection) = self.network.connections.get(&id) else { return };
-        let (from, to) = (connection.ends[sender].machine, connection.ends[1 - sender]);
+        let from = connection.ends[sender].machine;
+        let to = connection.ends[1 - sender];
         let blocked = self.network.is_blocked(from, to.machine);
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
         if blocked {
@@ -401,7 +412,8 @@ impl World {
         if !connection.open[1 - sender] || connection.is_dead {
             return;
         }
-        let (peer, recipient) = (connection.hellos[sender].from, connection.hellos[sender].to);
+        let peer = connection.hellos[sender].from;
+        let recipient = connection.hellos[sender].to;
         let is_lost = self.network.loss_per_mille > 0 && self.rng.u32(0..1000) < self.network.loss_per_mille;
         // Nodes rely on TCP for these reports, and resend them only on a new connection.
         if is_lost && !matches!(packet, Packet::Groups(_)) {
@@ -461,7 +473,8 @@ impl World {
         for id in self.network.between(one, other) {
             for sender in [DIALLER, ACCEPTOR] {
                 let Some(connection) = self.network.connections.get_mut(&id) else { continue };
-                let (from, to) = (connection.ends[sender], connection.ends[1 - sender]);
+                let from = connection.ends[sender];
+                let to = connection.ends[1 - sender];
                 let raft = |packet: &&Packet| matches!(packet, Packet::Raft(..));
                 let resent = connection.streams[sender].queue.iter().filter(raft).take(4).cloned().collect::<Vec<_>>();
                 let delivered_count = if resent.is_empty() { 0 } else { self.rng.usize(0..=resent.len()) };
@@ -495,7 +508,8 @@ impl World {
     /// dropped if that is not the route.
     fn replay(&mut self, process: &mut Process, peer: NodeId, id: ConnectionId, end: usize) {
         let Some(connection) = self.network.connections.get(&id) else { return };
-        let (from, to) = (connection.ends[end], connection.ends[1 - end]);
+        let from = connection.ends[end];
+        let to = connection.ends[1 - end];
         let route = process.network.peers.get(&peer).and_then(super::network::PeerConnections::route);
         let replays = std::mem::take(&mut self.network.replays);
         for (sender, receiver, packets) in replays {

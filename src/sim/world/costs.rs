@@ -113,7 +113,8 @@ impl Plan {
         // A seed keeps the plan of the `edition` under which it was recorded. Before 32, only half of the runs had the
         // crash, and the node soon returned.
         if rng.bool() || self.edition >= 32 {
-            let (target, down) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(100..2000) * MS);
+            let target = Target::Machine(rng.usize(0..self.nodes));
+            let down = rng.u64(100..2000) * MS;
             let at = rng.u64(5 * SECOND..IDLE.start - down);
             let down = if self.edition >= 32 && rng.u32(0..3) > 0 { IDLE.end - at } else { down };
             self.faults.push(scheduled(at, Fault::Crash { target, kind: Crash::PowerLoss, after: 0, down }));
@@ -158,7 +159,8 @@ impl World {
         // The node's backoff doubles with each failure in a row. Three more seconds let the next attempt end.
         let is_retried = |(failures, at): &(u32, Time)| at + (40 << failures.min(&5)) * tick + 3 * SECOND < self.now;
         let logs = groups.filter_map(|group| process.node.group(group)).map(|replica| {
-            let (group, status) = (replica.group, replica.engine.status());
+            let group = replica.group;
+            let status = replica.engine.status();
             // The last entries may not be on the disk yet.
             let read = |index| process.persister.reader.entries(group, index, index + 1, u64::MAX).ok()?.pop();
             let applied = if group == MAIN_LOG { process.application.applied } else { status.applied };

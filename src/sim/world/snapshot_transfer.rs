@@ -19,7 +19,8 @@ use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 impl World {
     /// Sends a snapshot to `message.to`.
     pub(super) fn send_snapshot(&mut self, process: &Process, name: &SnapshotName, message: Box<Message>) {
-        let (pid, peer) = (process.pid, message.to);
+        let pid = process.pid;
+        let peer = message.to;
         let file = self.machines[pid.machine].storage.snapshots.open(name);
         self.figures.damaged_transfers += u64::from(file.is_err() && self.machines[pid.machine].storage.is_damaged);
         let target = self.snapshot_receiver(process, peer);

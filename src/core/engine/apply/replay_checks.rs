@@ -51,7 +51,8 @@ impl Engine {
     /// Forgets where the application had stopped, once it is past that entry.
     pub(in crate::engine) fn forget_passed_stop(&mut self) {
         // A check fails when its entry is applied already. `handle_check` shows that it has passed.
-        let (applied, checked) = (self.applier.queue.applied, self.replay.checked_index());
+        let applied = self.applier.queue.applied;
+        let checked = self.replay.checked_index();
         let is_passed =
             |stop: &mut Stop| if stop.is_check { checked != stop.index } else { applied >= stop.last_suspect() };
         if self.replay.stop.take_if(is_passed).is_some() {

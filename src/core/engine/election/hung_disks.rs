@@ -50,7 +50,8 @@ impl Engine {
     /// This is no ordinary transfer of leadership. That one waits until the leader has applied all membership changes,
     /// and starts again if it fails: both need the leader's disk.
     pub(in crate::engine) fn hand_over_if_disk_hangs(&mut self) {
-        let (waited_ticks, election_ticks) = (self.writes.queue.waited_ticks(), self.settings.election_ticks);
+        let waited_ticks = self.writes.queue.waited_ticks();
+        let election_ticks = self.settings.election_ticks;
         let Some(mut write) = self.leader_state.as_ref().map(|leading| leading.slow_write) else { return };
         // `waited_ticks` starts again with each completed write. So a new wait begins here, and `overtaken_ticks`
         // counts for how long the other voters have had the log as it is now.

@@ -87,7 +87,8 @@ impl Engine {
         if self.group() != MAIN_LOG || self.snapshots.policy.catch_up_entries == 0 {
             return;
         }
-        let (raft, positions) = (&self.raw.raft, &mut self.missed.positions);
+        let raft = &self.raw.raft;
+        let positions = &mut self.missed.positions;
         let trail_start = self.snapshots.newest_index().saturating_sub(self.snapshots.policy.trail);
         // A member whose log ends in this range needs entries that an ordinary compaction would remove.
         let kept = raft.store().truncated_index()..trail_start;
@@ -115,7 +116,9 @@ impl Engine {
     /// fit within the limits, and the deferral is then recorded.
     pub(in crate::engine) fn keep_missed_entries(&mut self, target: u64) -> u64 {
         self.update_member_positions();
-        let (log, policy, applied) = (self.raw.store(), self.snapshots.policy, self.applied());
+        let log = self.raw.store();
+        let policy = self.snapshots.policy;
+        let applied = self.applied();
         let state_bytes = match self.snapshots.is_metadata_snapshot {
             true => self.missed.durable_state_bytes.unwrap_or(u64::MAX),
             false => self.snapshots.bytes(),
@@ -144,8 +147,10 @@ impl Engine {
 
     /// Whether the kept entries are no longer needed, or exceed a limit. Returns true only once.
     pub(in crate::engine) fn take_ended_deferral(&mut self) -> bool {
-        let (floor, trail) = (self.catch_up_floor(), self.snapshots.policy.trail);
-        let (MissedEntries { positions, deferral, .. }, applier) = (&mut self.missed, &self.applier);
+        let floor = self.catch_up_floor();
+        let trail = self.snapshots.policy.trail;
+        let MissedEntries { positions, deferral, .. } = &mut self.missed;
+        let applier = &self.applier;
         let has_ended = |it: &mut Deferral| {
             positions.get(&it.member).is_none_or(|position| !position.may_lack(floor, it.target, trail))
                 || applier.state.index > it.index_max

@@ -35,7 +35,8 @@ impl VoterReachability {
         let removed = self.voters.difference(&after.voters).collect::<Vec<_>>();
         let change = if removed.is_empty() { "after this".to_owned() } else { format!("without {}", nodes(removed)) };
         let missing = after.voters.difference(&after.reached).collect::<Vec<_>>();
-        let (them, missing) = (if missing.len() == 1 { "it" } else { "them" }, nodes(missing));
+        let them = if missing.len() == 1 { "it" } else { "them" };
+        let missing = nodes(missing);
         format!(
             "{} of {} voters are reachable; {change}, {} of {} would be: no majority, so the cluster would lose its \
              quorum. Restart {missing}, or remove {them} first; force makes the change anyway",

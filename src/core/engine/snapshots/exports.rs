@@ -126,7 +126,8 @@ impl Engine {
             let begin = self.raw.store().truncated_index();
             exports.has_changed |= exports.file.take_if(|(name, _)| name.index < begin).is_some();
         }
-        let (snapshot, log) = (self.whole_snapshot(), self.raw.mut_store());
+        let snapshot = self.whole_snapshot();
+        let log = self.raw.mut_store();
         (log.snapshot, log.has_metadata_snapshot) = (snapshot, self.snapshots.is_metadata_snapshot);
     }
 

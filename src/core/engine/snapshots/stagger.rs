@@ -26,7 +26,8 @@ impl SnapshotPhase {
     /// as when one has sent it to another.
     pub fn next_index(self, last: u64, interval: u64) -> u64 {
         let interval = interval.max(1);
-        let (position, own) = (last.saturating_sub(BOOTSTRAP.0) % interval, self.part_of(interval));
+        let position = last.saturating_sub(BOOTSTRAP.0) % interval;
+        let own = self.part_of(interval);
         last.saturating_add(if own > position { own - position } else { interval - (position - own) })
     }
 

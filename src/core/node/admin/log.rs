@@ -10,7 +10,8 @@ use crate::storage::StorageError;
 impl Node {
     /// Answers which part of a log this node has: at once, or after a read from the leader.
     pub(super) fn find_log(&mut self, request: ToolRequest, find: FindLog) -> Result<(), Problem> {
-        let (ToolRequest { caller, deadline_ns }, group) = (request, find.group);
+        let ToolRequest { caller, deadline_ns } = request;
+        let group = find.group;
         if self.log_range(group)?.is_none() || !find.asks_leader {
             let answer = self.log_range_answer(group, 0);
             self.answer(caller, answer);
@@ -37,7 +38,8 @@ impl Node {
     /// # Errors
     /// This node has no replica of the group.
     pub fn log_range(&self, group: GroupId) -> Result<Option<LogRange>, Problem> {
-        let (me, main_log) = (self.id, &self.replica.engine);
+        let me = self.id;
+        let main_log = &self.replica.engine;
         let is_here = match main_log.groups().get(group) {
             _ if group == MAIN_LOG => true,
             // A replica that has moved away keeps its log, but gets no more entries.
@@ -82,7 +84,8 @@ impl Node {
     /// # Errors
     /// This node does not have these entries, or cannot read them.
     pub fn log_page(&self, ReadLog { group, after, count, offset }: ReadLog) -> Result<LogPage, Problem> {
-        let (me, engine) = (self.id, &self.existing_replica(group)?.engine);
+        let me = self.id;
+        let engine = &self.existing_replica(group)?.engine;
         let read = engine.read_entries(after, count.min(PAGE_ENTRIES_MAX), PAGE_BYTES as u64);
         let mut entries = read.map_err(|error| match error {
             StorageError::Compacted { low, .. } => {
@@ -100,7 +103,8 @@ impl Node {
             is_continued = rest.len() > PAGE_BYTES;
             only.data = rest[..rest.len().min(PAGE_BYTES)].to_vec();
         }
-        let (undecided_upgrade, sql) = (engine.undecided_upgrade(), engine.versions().sql.clone());
+        let undecided_upgrade = engine.undecided_upgrade();
+        let sql = engine.versions().sql.clone();
         Ok(LogPage { entries, skipped, is_continued, undecided_upgrade, sql })
     }
 }

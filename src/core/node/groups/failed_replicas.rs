@@ -119,7 +119,8 @@ impl Node {
     /// Begins the rebuild of a failed replica, if one is due. Call this when its turn begins, and after each poll
     /// while it is awake.
     pub(super) fn rebuild_if_due(&mut self, group: GroupId) {
-        let (now, timeout) = (self.now.uptime, self.settings.tuning.election_timeout);
+        let now = self.now.uptime;
+        let timeout = self.settings.tuning.election_timeout;
         let Some(local) = self.groups.replicas.get_mut(&group).filter(|it| it.has_failed() && !it.is_ending()) else {
             return;
         };
@@ -150,7 +151,8 @@ impl Node {
     /// A rebuild has ended. `CallEnd::Snapshot` means that it has succeeded. After any other end, it is retried with a
     /// backoff.
     pub(in crate::node) fn finish_rebuild(&mut self, group: GroupId, end: &CallEnd) {
-        let (node, now) = (self.id, self.now.uptime);
+        let node = self.id;
+        let now = self.now.uptime;
         let failure = self.groups.replicas.get_mut(&group).and_then(|local| local.failure.as_mut());
         let Some(failure) = failure.filter(|failure| failure.is_current) else { return };
         failure.is_rebuilding = false;

@@ -117,7 +117,8 @@ impl LogBudget {
     /// Updates what a replica that was just polled adds to `used`, and notes the end of its forced compaction. A log
     /// that cannot be compacted now, or whose group is being removed, adds nothing.
     pub fn recount(&mut self, local: &mut GroupReplica, now: Duration) {
-        let (engine, mut size) = (&local.replica.engine, LogSize::default());
+        let engine = &local.replica.engine;
+        let mut size = LogSize::default();
         let may_rebuild = local.failure.as_ref().is_some_and(|failure| failure.may_rebuild(now));
         if (engine.can_force_compaction() || may_rebuild) && !local.is_ending() {
             let usage = engine.usage();
@@ -159,7 +160,9 @@ impl Node {
             self.groups.logs.capacity = LogCapacity::Free;
             return;
         }
-        let (tuning, now, logs) = (&self.settings.tuning, self.now.uptime, &mut self.groups.logs);
+        let tuning = &self.settings.tuning;
+        let now = self.now.uptime;
+        let logs = &mut self.groups.logs;
         logs.update_capacity(tuning, self.groups.replicas.len(), now);
         let budget = LogSize::budget(tuning);
         if logs.used.excess_over(budget) == LogSize::default() && logs.waiting.is_empty() {
@@ -248,7 +251,8 @@ impl Node {
     /// Ends the backoffs that have expired. Polls the logs that are being compacted, which may wait for their
     /// applications.
     pub(super) fn tick_log_budget(&mut self) {
-        let (groups, now) = (&mut self.groups, self.now.uptime);
+        let groups = &mut self.groups;
+        let now = self.now.uptime;
         groups.due.extend(groups.logs.running.keys());
         let mut retries = std::mem::take(&mut groups.logs.retries);
         retries.retain(|group, at| {

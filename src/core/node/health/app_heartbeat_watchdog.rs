@@ -47,7 +47,9 @@ impl Node {
     /// Updates which nodes count as hung, from this node's heartbeats and the peers' reports. Passes any change to all
     /// engines, and to the peers.
     pub(in crate::node) fn tick_heartbeat_watchdog(&mut self) {
-        let (heartbeat_watchdog, me, now) = (&mut self.heartbeat_watchdog, self.id, self.now.uptime);
+        let heartbeat_watchdog = &mut self.heartbeat_watchdog;
+        let me = self.id;
+        let now = self.now.uptime;
         let passed = now.saturating_sub(std::mem::replace(&mut heartbeat_watchdog.ticked_at, now)).min(TICK_GAP_MAX);
         heartbeat_watchdog.silence =
             heartbeat_watchdog.silence.map(|silence| silence + passed).filter(|_| !self.closing.has_begun());

@@ -179,7 +179,8 @@ impl Node {
             return;
         }
         let reported_pace = self.progress_watchdog.keeps_up();
-        let (committed, applied) = (self.replica.engine.committed(), self.replica.application_applied);
+        let committed = self.replica.engine.committed();
+        let applied = self.replica.application_applied;
         self.progress_watchdog.pace.tick(self.ticks(), committed, applied, self.ticks_in(self.stall_period()));
 
         let own = self.stalled_work().map(|(work, group)| (self.id, self.describe_work(work, group)));
@@ -214,7 +215,8 @@ impl Node {
 
     /// Logs the stalls that have begun or ended, and passes the new set to all engines and to the next report.
     fn set_stalled_members(&mut self, members: BTreeMap<NodeId, String>) {
-        let (me, before) = (self.id, std::mem::replace(&mut self.progress_watchdog.members, members.clone()));
+        let me = self.id;
+        let before = std::mem::replace(&mut self.progress_watchdog.members, members.clone());
         for (&peer, work) in members.iter().filter(|(id, _)| !before.contains_key(id)) {
             let message = format!("{}: {}", describe_stall(peer, work), self.progress_watchdog.advice_for(work));
             if peer == me {

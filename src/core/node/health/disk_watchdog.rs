@@ -72,7 +72,8 @@ impl Node {
     /// Informs the engines and the peers when a disk begins or ends to hang.
     pub(in crate::node) fn tick_disks(&mut self) {
         self.disk.tick(self.ticks(), self.hung_write_ticks());
-        let (me, own) = (self.id, self.disk.is_hung.then_some(self.id));
+        let me = self.id;
+        let own = self.disk.is_hung.then_some(self.id);
         let nodes = self.groups.status_reports.peers_with_hung_disks().chain(own).collect::<Vec<_>>();
         let reached = if nodes.is_empty() { Vec::new() } else { self.groups.status_reports.reached_by_peers() };
         if nodes == self.disk.hung_nodes && reached == self.disk.reached_by_peers {

@@ -30,7 +30,8 @@ impl Node {
     /// The wall time from which this node has all entries of all its logs; `None` without a retention. The `since_ns`
     /// fields of `history` are the times after which the logs have lost no entry, or 0 if they have lost none.
     pub(in crate::node) fn retained_since_ns(&self) -> Option<u64> {
-        let (engine, lost_until_ns) = (&self.replica.engine, self.history.main_log_since_ns);
+        let engine = &self.replica.engine;
+        let lost_until_ns = self.history.main_log_since_ns;
         // A quiet log may have no entry left, or only late ones, and still lack none since its last loss.
         let last_loss = (engine.has_retention() && lost_until_ns > 0).then_some(lost_until_ns);
         let main_log = engine.retained_since_ns().into_iter().chain(last_loss).min()?;
@@ -48,14 +49,16 @@ impl Node {
     /// Combines the reaches that the peers have reported with this node's. It reads the whole table of groups.
     pub(in crate::node) fn scan_history(&self) -> ClusterHistory {
         let Some(own) = self.reach_ns() else { return ClusterHistory::default() };
-        let (me, engine) = (self.id, &self.replica.engine);
+        let me = self.id;
+        let engine = &self.replica.engine;
         let peers = engine.membership().members.iter().filter_map(|(id, member)| {
             Some((*id, self.groups.status_reports.report_of(*id)?.reach_ns?, member.departure().is_none()))
         });
         let peers = peers.collect::<Vec<_>>();
         // Each log reaches back as far as its best replica (the minimum), and the whole as far as its worst log (the
         // maximum). `of_staying_peers` covers only this node's logs, and leaves out peers that close or leave.
-        let (mut of_all, mut of_staying_peers) = (0, 0);
+        let mut of_all = 0;
+        let mut of_staying_peers = 0;
         let mut count_log = |has_replica_on: &dyn Fn(NodeId) -> bool| {
             let holders = || peers.iter().filter(|(id, ..)| has_replica_on(*id));
             let here = if has_replica_on(me) { own } else { NO_REACH };

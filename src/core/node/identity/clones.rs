@@ -28,7 +28,8 @@ impl Node {
     /// The latest start of each member that this node has admitted, for its report to the peers. The report has only
     /// the low half of each directory's identity.
     pub(in crate::node) fn admitted_starts(&self) -> Vec<AdmittedStart> {
-        let (members, membership) = (self.members.borrow(), self.replica.engine.membership());
+        let members = self.members.borrow();
+        let membership = self.replica.engine.membership();
         let of_members = members.record.peers.iter().filter(|(id, _)| membership.members.contains_key(id));
         let start = |(node, peer): (&NodeId, &PeerRecord)| AdmittedStart {
             node: *node,
@@ -42,7 +43,8 @@ impl Node {
     /// Compares the starts that this node has admitted with those in its peers' reports, and adopts the peers'
     /// findings. So a finding outlasts restarts, until its member is removed.
     pub(in crate::node) fn detect_clones(&mut self) {
-        let (members, membership) = (self.members.borrow(), &self.replica.engine.membership().members);
+        let members = self.members.borrow();
+        let membership = &self.replica.engine.membership().members;
         let differs = |theirs: &&AdmittedStart| {
             let earlier_nonces = members.earlier_nonces.get(&theirs.node).map_or(&[][..], Vec::as_slice);
             members.record.peers.get(&theirs.node).is_some_and(|ours| is_clone(theirs, ours, earlier_nonces))

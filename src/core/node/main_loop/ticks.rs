@@ -37,7 +37,8 @@ impl Node {
     /// of this round arrived.
     pub(crate) fn begin_round(&mut self, now: ClockReading) {
         self.now = now;
-        let (before, tick) = (self.ticks.count, self.settings.tuning.tick_interval());
+        let before = self.ticks.count;
+        let tick = self.settings.tuning.tick_interval();
         while self.ticks.idle > 0 && now.uptime >= self.ticks.next {
             self.ticks.idle -= 1;
             self.ticks.next += tick;

@@ -39,7 +39,8 @@ impl Node {
 
     /// Ends outdated claims, reports the others to the peers, and warns if this node's own name is claimed.
     pub(in crate::node) fn tick_name_claims(&mut self, routes: &dyn Routes) {
-        let (me, now) = (self.id, self.now.uptime);
+        let me = self.id;
+        let now = self.now.uptime;
         let claims = &mut self.name_claims.0;
         claims.retain(|member, claim| {
             now < claim.last_at + EXPIRES_AFTER && (*member == me || routes.is_connected(*member))

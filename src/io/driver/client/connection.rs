@@ -166,7 +166,8 @@ impl SharedConnection {
         loop {
             self.take_turns();
             let Ok(duplex) = &mut self.duplex else { return Ok(()) };
-            let (was_blocked, unsent_bytes) = (duplex.backlog_bytes() > 0, duplex.unsent_bytes());
+            let was_blocked = duplex.backlog_bytes() > 0;
+            let unsent_bytes = duplex.unsent_bytes();
             let is_written = duplex.poll_write(context)?.is_ready();
             if was_blocked && duplex.unsent_bytes() < unsent_bytes {
                 self.congestion += 1;
@@ -233,7 +234,8 @@ impl SharedConnection {
 
     fn ping_if_due(&mut self) -> Result<(), String> {
         let (Ok(duplex), Some(pings)) = (&mut self.duplex, &mut self.pings) else { return Ok(()) };
-        let (now, timeout) = (Instant::now(), self.silence_timeout);
+        let now = Instant::now();
+        let timeout = self.silence_timeout;
         if now < pings.next_at {
             return Ok(());
         }

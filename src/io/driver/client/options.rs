@@ -42,7 +42,8 @@ impl ClientOptions {
     /// Returns the options on which the client's decisions depend.
     pub fn settings(&self) -> ClientSettings {
         let Self { session_ttl, keeps_host, group, max_unapplied_bytes, .. } = *self;
-        let (addresses, silence_timeout) = (self.addresses.clone(), self.dialling.silence_timeout);
+        let addresses = self.addresses.clone();
+        let silence_timeout = self.dialling.silence_timeout;
         ClientSettings { addresses, silence_timeout, session_ttl, keeps_host, group, max_unapplied_bytes }
     }
 }

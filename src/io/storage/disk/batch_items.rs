@@ -51,14 +51,17 @@ impl<'a> BatchItems<'a> {
         let items_offset = usize::try_from(u64::from_be_bytes(*batch.get(8..)?.first_chunk()?)).ok()?;
         let block = if *batch.get(7)? == 0 { batch.get(HEADER_LEN..items_offset)? } else { &[] };
         let rest = &mut batch.get(items_offset..)?;
-        let (mut items, mut entries, mut end) = (Vec::new(), Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut entries = Vec::new();
+        let mut end = 0;
         let mut sequence = None;
         for _ in 0..number(rest)? {
             let group = number(rest)?;
             match (number(rest)?, number(rest)?) {
                 (1, 0) => {}
                 (1, count) => {
-                    let (first, before) = (number(rest)?, entries.len());
+                    let first = number(rest)?;
+                    let before = entries.len();
                     first.checked_sub(1)?.checked_add(count)?;
                     entries.reserve(rest.len().min(usize::try_from(count).ok()?));
                     for _ in 0..count {

@@ -104,7 +104,8 @@ impl Places {
         Range { mut start, end }: Range<u64>,
     ) -> io::Result<Option<RangeInclusive<u64>>> {
         let mut sequences: Option<RangeInclusive<u64>> = None;
-        let (mut reader, mut batch) = (BufReader::with_capacity(1 << 16, file), Vec::new());
+        let mut reader = BufReader::with_capacity(1 << 16, file);
+        let mut batch = Vec::new();
         reader.seek(SeekFrom::Start(start))?;
         while start < end {
             batch.resize(HEADER_LEN, 0);
@@ -160,7 +161,8 @@ impl Places {
     pub fn fit_to(&mut self, groups: &BTreeMap<GroupId, GroupState>) {
         self.0.retain(|group, _| groups.contains_key(group));
         for (group, state) in groups {
-            let (places, (truncated, _)) = (self.0.entry(*group).or_default(), retention::start_of(state));
+            let places = self.0.entry(*group).or_default();
+            let (truncated, _) = retention::start_of(state);
             places.compact_through(truncated);
             if (places.truncated, places.last_index()) != (truncated, state.last_index) {
                 let bytes = u32::try_from(places.bytes).unwrap_or(u32::MAX);

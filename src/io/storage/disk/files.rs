@@ -256,7 +256,8 @@ impl LogFiles {
         groups: &BTreeMap<GroupId, GroupState>,
     ) -> Result<BTreeMap<u64, RangeInclusive<u64>>, StorageError> {
         let mut sequences = BTreeMap::new();
-        let (mut places, handles) = (Places::default(), self.0.handles.lock().clone());
+        let mut places = Places::default();
+        let handles = self.0.handles.lock().clone();
         for (key, open) in handles.iter().filter_map(|(key, open)| Some((*key, open.upgrade()?))) {
             let error = |error| file_error::io(&open.path, "read", error);
             let mut header = Vec::new();

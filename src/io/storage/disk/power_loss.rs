@@ -107,7 +107,8 @@ impl Power {
     ) -> io::Result<()> {
         copy_all(from, to)?;
         for write in self.0.unsynced.lock().iter().rev() {
-            let (begin, bytes) = (write.offset, write.old_bytes.len());
+            let begin = write.offset;
+            let bytes = write.old_bytes.len();
             let mut kept = surviving_bytes(bytes).min(bytes);
             if kept < bytes {
                 let end = (begin + kept as u64) / SECTOR_BYTES * SECTOR_BYTES;

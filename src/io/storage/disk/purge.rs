@@ -98,7 +98,8 @@ impl PurgePlan {
 
     /// Chooses the fewest files that are worth a purge.
     pub fn decide(&mut self, log: &LogUsage) -> Decision {
-        let (threshold, bytes) = (self.threshold_bytes, log.bytes - log.retained_bytes);
+        let threshold = self.threshold_bytes;
+        let bytes = log.bytes - log.retained_bytes;
         let movable_bytes = (bytes / 16).min(MOVE_BYTES_MAX);
         let (copied_percent, copied_max, group_bytes_max) = match log.low_space {
             // A full disk would stop the node, which is worse than one slow write.
@@ -110,7 +111,8 @@ impl PurgePlan {
         let is_needed = bytes > threshold || log.low_space.is_some();
         let freed_min = if is_needed { freed_bytes_min(threshold) } else { threshold / 4 };
         (self.waited_at_bytes, self.compactions) = (None, 0);
-        let (mut extents, mut moved) = (log.extents.iter().peekable(), 0);
+        let mut extents = log.extents.iter().peekable();
+        let mut moved = 0;
         for (file, freed) in &log.closed {
             while let Some(extent) = extents.next_if(|it| it.oldest <= *file && it.bytes <= group_bytes_max) {
                 moved += extent.bytes;

@@ -67,7 +67,9 @@ impl DiskReader {
     /// they are left to raft-engine, the places of as many as fit into `max_bytes`, but at least one.
     fn locate(&self, group: GroupId, low: u64, high: u64, max_bytes: u64) -> (Vec<Place>, u64) {
         let places = self.0.files.places().read();
-        let (mut found, mut bytes, mut next) = (Vec::new(), 0, low);
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut next = low;
         for place in places.starting_at(group, low) {
             bytes += u64::from(place.bytes);
             if next >= high || !found.is_empty() && place.offset.is_some() && bytes > max_bytes {
@@ -87,7 +89,8 @@ impl DiskReader {
         let is_adjacent = |one: &Place, next: &Place| {
             one.file == next.file && one.offset.and_then(|offset| offset.checked_add(one.bytes.into())) == next.offset
         };
-        let (mut entries, mut buffer) = (Vec::with_capacity(places.len()), Vec::new());
+        let mut entries = Vec::with_capacity(places.len());
+        let mut buffer = Vec::new();
         for run in places.chunk_by(is_adjacent) {
             buffer.resize(run.iter().map(|place| place.bytes as usize).sum(), 0);
             self.0.files.read_at(run.first()?.file, run.first()?.offset?.get(), &mut buffer)?;

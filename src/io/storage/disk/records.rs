@@ -115,7 +115,8 @@ pub(super) fn read_number(log_dir: &Path, group: GroupId, record: &[u8]) -> Resu
 pub(super) fn read_group(log_dir: &Path, group: GroupId, records: &[Record]) -> Result<GroupState, StorageError> {
     let damaged = |what: &str| StorageError::damaged(log_dir, format!("the {what} of group {group} cannot be read"));
     let mut state = GroupState::default();
-    let (mut has_bounds, mut last_change) = (false, None);
+    let mut has_bounds = false;
+    let mut last_change = None;
     for (key, record) in records {
         let payload = unseal(log_dir, group, record)?;
         match key.as_slice() {

@@ -31,10 +31,12 @@ pub(super) fn find_first_torn_in(file: impl Read + Seek, file_len: u64, first_of
     let mut offset = first_offset;
     reader.seek(SeekFrom::Start(offset))?;
     while offset.saturating_add(HEADER_LEN) <= file_len {
-        let (mut length, mut items_offset) = ([0; 8], [0; 8]);
+        let mut length = [0; 8];
+        let mut items_offset = [0; 8];
         reader.read_exact(&mut length)?;
         reader.read_exact(&mut items_offset)?;
-        let (length, items_offset) = (u64::from_be_bytes(length) >> 8, u64::from_be_bytes(items_offset));
+        let length = u64::from_be_bytes(length) >> 8;
+        let items_offset = u64::from_be_bytes(items_offset);
         // Zeros or a torn header: raft-engine ends the log here.
         if items_offset < HEADER_LEN || items_offset > length || length > file_len - offset {
             break;

@@ -145,7 +145,8 @@ impl DirectoryView {
     }
 
     fn read(&mut self, dir: &Path, fallback_temp_dir: Option<&Path>) -> Result<(), StorageError> {
-        let (log, listing) = (dir.join("log"), self.fingerprint.listing.clone());
+        let log = dir.join("log");
+        let listing = self.fingerprint.listing.clone();
         if !self.is_locked {
             page_cache::unsynced_files(dir, &listing).iter().for_each(|file| page_cache::drop_clean_pages(file));
         }

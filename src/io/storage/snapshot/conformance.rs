@@ -99,7 +99,8 @@ fn a_single_value_is_read_back_however_it_was_split(store: &dyn SnapshotStore) {
 
 fn bytes_are_read_by_range(store: &dyn SnapshotStore) {
     let file = write(store, &head(1, SnapshotForm::Chunks), &chunks(&[100, 200]));
-    let (all, length) = (bytes_of(&file), file.name().bytes);
+    let all = bytes_of(&file);
+    let length = file.name().bytes;
     assert_eq!((all.len() as u64, crc32fast::hash(&all)), (length, file.name().checksum));
     assert_eq!(file.read_at(5, 11).unwrap(), all[5..16]);
     assert_eq!(file.read_at(length - 3, usize::MAX).unwrap(), all[all.len() - 3..]);
@@ -126,7 +127,8 @@ fn the_error_names_a_missing_snapshot(store: &dyn SnapshotStore) {
 
 fn a_transferred_file_has_the_same_bytes(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
     let sent = write(from, &head(7, SnapshotForm::Chunks), &chunks(&[10, 0, PIECE_BYTES_MAX + 5]));
-    let (name, bytes) = (*sent.name(), bytes_of(&sent));
+    let name = *sent.name();
+    let bytes = bytes_of(&sent);
     let mut receiver = to.receive(&name).unwrap();
     assert_eq!(receiver.offset(), 0);
     send(receiver.as_mut(), &bytes).unwrap();
@@ -145,7 +147,8 @@ fn a_transferred_file_has_the_same_bytes(from: &dyn SnapshotStore, to: &dyn Snap
 
 fn a_transfer_resumes_after_a_break_at_any_byte(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
     let sent = write(from, &head(7, SnapshotForm::Chunks), &chunks(&[10, 0, 33]));
-    let (name, bytes) = (*sent.name(), bytes_of(&sent));
+    let name = *sent.name();
+    let bytes = bytes_of(&sent);
     let mut before = 0;
     for length in 0..=bytes.len() {
         let mut receiver = to.receive(&name).unwrap();
@@ -161,7 +164,8 @@ fn a_transfer_resumes_after_a_break_at_any_byte(from: &dyn SnapshotStore, to: &d
 
 fn data_that_does_not_match_the_name_is_refused(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
     let sent = write(from, &head(7, SnapshotForm::Chunks), &chunks(&[10, 33]));
-    let (correct, bytes) = (*sent.name(), bytes_of(&sent));
+    let correct = *sent.name();
+    let bytes = bytes_of(&sent);
     let names = [
         SnapshotName { group: 2, ..correct },
         SnapshotName { index: 8, ..correct },
@@ -202,7 +206,8 @@ fn data_that_does_not_match_the_name_is_refused(from: &dyn SnapshotStore, to: &d
 }
 
 fn two_snapshots_with_one_index_have_separate_files(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
-    let (one, other) = (chunks(&[10]), chunks(&[11]));
+    let one = chunks(&[10]);
+    let other = chunks(&[11]);
     let sent = write(from, &head(7, SnapshotForm::Chunks), &one);
     let own = write(to, &head(7, SnapshotForm::Chunks), &other);
     let bytes = bytes_of(&sent);

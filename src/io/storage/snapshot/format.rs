@@ -394,7 +394,8 @@ impl Parser {
         if !bytes.starts_with(MAGIC) {
             return Err(Damage::at(0, "it is not a snapshot file"));
         }
-        let (before, after) = (bytes.get(..12).unwrap_or_default(), bytes.get(16..).unwrap_or_default());
+        let before = bytes.get(..12).unwrap_or_default();
+        let after = bytes.get(16..).unwrap_or_default();
         if u32_at(bytes, 12) != checksum([before, after]) {
             return Err(Damage::at(0, "the checksum of its head is wrong"));
         }
@@ -407,7 +408,9 @@ impl Parser {
         let form = bytes.get(40).and_then(|form| SnapshotForm::from_i32((*form).into()));
         let form = form.filter(|form| version_for(*form) == version);
         let form = form.ok_or_else(|| Damage::at(40, "its form is not one that its version has"))?;
-        let (group, index, term) = (u64_at(bytes, 16), u64_at(bytes, 24), u64_at(bytes, 32));
+        let group = u64_at(bytes, 16);
+        let index = u64_at(bytes, 24);
+        let term = u64_at(bytes, 32);
         Ok(Head { group, index, term, form, meta: Vec::new() })
     }
 

@@ -105,7 +105,8 @@ impl SnapshotReceiver for Receiver {
         if self.is_refused {
             return Err(self.refuse("earlier data of this snapshot was refused"));
         }
-        let (taken, bytes) = (self.parser.consumed_bytes(), self.name.bytes);
+        let taken = self.parser.consumed_bytes();
+        let bytes = self.name.bytes;
         if self.parser.name() != Some(self.name) {
             let detail = format!("it ended after {taken} of {bytes} bytes");
             return Err(if taken < bytes {

@@ -177,8 +177,10 @@ impl ServedClients {
 
     /// The reason to refuse a new client, if there is one.
     fn refusal(&self, peers: &Peers, source: Option<IpAddr>) -> Option<Refusal> {
-        let (options, connected) = (&peers.options, self.connected.borrow());
-        let (total_max, per_address_max) = (options.client_connections_max, options.client_connections_per_address_max);
+        let options = &peers.options;
+        let connected = self.connected.borrow();
+        let total_max = options.client_connections_max;
+        let per_address_max = options.client_connections_per_address_max;
         let reason = if self.is_redirecting.get() {
             CLOSING_REASON.to_owned()
         } else if connected.len() >= total_max {
@@ -224,7 +226,8 @@ impl ServedClients {
             return None;
         }
         let limit = ANSWERS_BYTES_MAX - FRAME_BYTES_SOFT_MAX;
-        let (size, unsent) = (answer.size(), client.duplex.borrow().unsent_bytes());
+        let size = answer.size();
+        let unsent = client.duplex.borrow().unsent_bytes();
         let put = |answer: Reply<'_>| client.duplex.borrow_mut().put(id, |buffer| answer.put(buffer));
         match answer {
             Reply::Answered { call, .. } if unsent > ANSWERS_BYTES_MAX && size > SHORT_ANSWER_BYTES_MAX => {
@@ -314,7 +317,8 @@ impl ServedClient {
         let mut duplex = self.duplex.borrow_mut();
         // One long answer must not disconnect a client that keeps reading. So only bytes from earlier rounds count.
         let backlog_bytes = duplex.backlog_bytes();
-        let (flushed, unsent) = (duplex.flush(), duplex.unsent_bytes());
+        let flushed = duplex.flush();
+        let unsent = duplex.unsent_bytes();
         drop(duplex);
         match flushed {
             Ok(true) => {}

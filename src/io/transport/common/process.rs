@@ -52,7 +52,8 @@ impl LocalProcess {
     /// Whether the process exits within [`EXIT_WAIT`]. This method polls, because waiting on a pidfd would keep one
     /// descriptor open for each of possibly thousands of disconnected clients.
     pub async fn wait_for_exit(self) -> bool {
-        let (mut backoff, mut remaining) = (BACKOFF_MIN, EXIT_WAIT);
+        let mut backoff = BACKOFF_MIN;
+        let mut remaining = EXIT_WAIT;
         while !system::has_exited(self.id) {
             if remaining.is_zero() {
                 return false;
@@ -91,7 +92,8 @@ mod system {
     }
 
     pub fn is_local(ProcessMark { id, descriptor, nonce }: ProcessMark) -> bool {
-        let (found, name) = (read_link(format!("/proc/{id}/fd/{descriptor}")), memfd_name(id, nonce));
+        let found = read_link(format!("/proc/{id}/fd/{descriptor}"));
+        let name = memfd_name(id, nonce);
         found.ok().zip(name).is_some_and(|(found, name)| found == Path::new(&format!("/memfd:{name} (deleted)")))
     }
 
@@ -141,7 +143,8 @@ mod tests {
 
     #[test]
     fn l3_a_process_is_found_only_by_its_own_file() {
-        let (own, other) = (OwnMark::new().unwrap(), OwnMark::new().unwrap());
+        let own = OwnMark::new().unwrap();
+        let other = OwnMark::new().unwrap();
         let mark = own.mark;
         assert!(system::is_local(mark));
         assert!(LocalProcess::find(mark).is_none(), "a process does not watch its own exit");

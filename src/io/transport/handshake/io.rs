@@ -216,7 +216,8 @@ async fn accept_on_stream(
         }
         offer => offer?,
     };
-    let (from, role) = (offer.hello.from, offer.hello.role);
+    let from = offer.hello.from;
+    let role = offer.hello.role;
     let is_local = is_same_machine(stream.socket().peer_addr()?.ip(), stream.socket().local_addr()?.ip());
     let refused = |refusal| match role {
         Role::Client => HandshakeError::Client(refusal),

@@ -98,7 +98,8 @@ impl Peers {
 
     /// Logs and reports a refused connection that this node had dialled.
     pub fn report_outbound_refusal(&self, peer: NodeId, by_us: bool, refusal: &Refusal) {
-        let (code, reason) = (refusal.code, refusal.reason.clone());
+        let code = refusal.code;
+        let reason = refusal.reason.clone();
         let occurrence = self.log_limits.peers.borrow_mut().occurrence((peer, by_us, code, &reason), Instant::now());
         let Some(occurrence) = occurrence else { return };
         let text = match by_us {

@@ -179,7 +179,8 @@ pub(in crate::transport) async fn connect_to_peer(
     role: Role,
 ) -> Result<(String, Handshake, MaybeTlsStream), DialErrors> {
     let addresses = peers.addresses(peer).all();
-    let (mut untried, mut failures) = (addresses.iter(), Vec::new());
+    let mut untried = addresses.iter();
+    let mut failures = Vec::new();
     let mut pending = Vec::<Attempt<'_, (&String, Result<(Handshake, MaybeTlsStream), DialError>)>>::new();
     loop {
         if let Some(address) = untried.next() {

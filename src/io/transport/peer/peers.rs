@@ -195,7 +195,8 @@ impl Peers {
     /// Adds a connection whose handshake is complete. Returns `false` if it is closed, or the peer has restarted since.
     pub fn admit(self: &Rc<Self>, handshake: Handshake, stream: MaybeTlsStream, dialled: bool) -> bool {
         let Handshake { hello, version, process, issuer, .. } = handshake;
-        let (id, boot) = (hello.from, hello.boot);
+        let id = hello.from;
+        let boot = hello.boot;
         let local = process.map(|it| (Origin { id, boot, nonce: hello.nonce }, it));
         if self.tasks.are_stopped() || configure(stream.socket(), self.options.silence_timeout).is_err() {
             // A socket that cannot be configured is closed already.
@@ -282,7 +283,8 @@ impl Peers {
         if !connection.close() {
             return;
         }
-        let (id, reason) = (connection.peer, &end.reason);
+        let id = connection.peer;
+        let reason = &end.reason;
         tracing::debug!(node = self.me, peer = id, dialled = connection.dialled, %reason, "a connection ended");
         if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
             peer.inbound.retain(|other| other.number != connection.number);
@@ -523,8 +525,11 @@ impl Peers {
         let peers = self.peers.borrow();
         let Some(peer) = peers.get(&id) else { return PeerTraffic::default() };
         let (sent_bytes, received_bytes) = peer.traffic.bytes();
-        let (sending, receiving) = (self.services.snapshots.sending(id), self.services.snapshots.receiving(id));
-        let (connections, epoch_ns, memory) = (peer.connect_count, peer.traffic.epoch_ns(), peer.traffic.memory.get());
+        let sending = self.services.snapshots.sending(id);
+        let receiving = self.services.snapshots.receiving(id);
+        let connections = peer.connect_count;
+        let epoch_ns = peer.traffic.epoch_ns();
+        let memory = peer.traffic.memory.get();
         PeerTraffic { connections, sent_bytes, received_bytes, sending, receiving, epoch_ns, memory }
     }
 

@@ -157,7 +157,8 @@ impl SnapshotTransfers {
         self.cancel(peers, to, group, &format!("the snapshot of index {} takes its place", name.index));
         let number = self.next_number();
         let (sender, messages) = watch::channel(message.clone());
-        let (acknowledged, is_connecting) = (Rc::<Cell<u64>>::default(), Rc::<Cell<bool>>::default());
+        let acknowledged = Rc::<Cell<u64>>::default();
+        let is_connecting = Rc::<Cell<bool>>::default();
         let (reverse_streams, reverse_receiver) = mpsc::channel(1);
         let outgoing = Outgoing {
             number,

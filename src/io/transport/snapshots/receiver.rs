@@ -39,7 +39,8 @@ pub(in crate::transport) fn dial_sender(peers: &Rc<Peers>, sender: NodeId) {
         match reached {
             Ok((_, handshake, stream)) => receive(&task_peers, handshake, stream, true),
             Err(failures) => {
-                let (node, peer) = (task_peers.me, sender);
+                let node = task_peers.me;
+                let peer = sender;
                 if task_peers.may_log((peer, "snapshot call", failures.to_string())) {
                     tracing::info!(
                         node,
@@ -61,8 +62,11 @@ fn receive(peers: &Rc<Peers>, handshake: Handshake, stream: MaybeTlsStream, is_r
     if peers.is_closing() || configure(stream.socket(), peers.options.silence_timeout).is_err() {
         return;
     }
-    let (number, from) = (peers.services.snapshots.next_number(), handshake.hello.from);
-    let (shared_peers, version, body) = (Rc::clone(peers), handshake.version, Vec::new());
+    let number = peers.services.snapshots.next_number();
+    let from = handshake.hello.from;
+    let shared_peers = Rc::clone(peers);
+    let version = handshake.version;
+    let body = Vec::new();
     let receiver = Receiver { peers: shared_peers, number, from, version, is_reverse, stream, body };
     // The new task cannot run until the current task yields. So `admit` registers it before it can end and remove its
     // registration.
@@ -126,7 +130,8 @@ struct Receiver {
 
 impl Receiver {
     async fn run(mut self) {
-        let (node, peer) = (self.peers.me, self.from);
+        let node = self.peers.me;
+        let peer = self.from;
         let ended = match self.read_purpose().await {
             Ok(Purpose::Begin(group)) => self.receive(group).await,
             Ok(Purpose::Reverse) => return self.hand_over().await,
@@ -195,7 +200,10 @@ impl Receiver {
         let weight = size_of_message(&message).weight;
         let peers = Rc::clone(&self.peers);
         self.with_keepalive(group, peers.events.wait_for_capacity(peers.options.unread_bytes_max)).await?;
-        let (node, peer, index, bytes) = (self.peers.me, self.from, name.index, name.bytes);
+        let node = self.peers.me;
+        let peer = self.from;
+        let index = name.index;
+        let bytes = name.bytes;
         tracing::info!(node, peer, group, index, bytes, "received the snapshot of index {index} from node {peer}");
         self.peers
             .events
@@ -205,7 +213,8 @@ impl Receiver {
 
     /// Checks that the snapshot is from the peer, for this node, and needed.
     fn check(&self, message: &Message, name: &SnapshotName) -> Result<(), Refusal> {
-        let (from, me) = (self.from, self.peers.me);
+        let from = self.from;
+        let me = self.peers.me;
         if (message.from, message.to) != (from, me) {
             let reason = format!(
                 "its message is from node {} to node {}, its connection from node {from} to node {me}",
@@ -221,7 +230,8 @@ impl Receiver {
         name: &SnapshotName,
         mut open: OpenFile,
     ) -> Result<Arc<dyn SnapshotFile>, TransferEnd> {
-        let (group, bytes) = (name.group, name.bytes);
+        let group = name.group;
+        let bytes = name.bytes;
         loop {
             let offset = open.receiver.offset();
             let progress = Progress { index: name.index, done_bytes: offset, total_bytes: bytes };

@@ -124,7 +124,9 @@ impl Sender {
                 }
                 Err(Failure::NewMessage) => {}
                 Err(Failure::Retryable(reason)) => {
-                    let (node, peer, group) = (self.peers.me, self.to, self.group);
+                    let node = self.peers.me;
+                    let peer = self.to;
+                    let group = self.group;
                     if self.peers.may_log((peer, group, "snapshot broke", &reason)) {
                         tracing::info!(
                             node,
@@ -157,7 +159,8 @@ impl Sender {
 
     /// Connects to the receiver. If this node may not be able to dial it, also asks the receiver to dial.
     async fn connect(&self, reverse_streams: &mut mpsc::Receiver<VersionedStream>) -> Result<VersionedStream, Failure> {
-        let (peers, to) = (&self.peers, self.to);
+        let peers = &self.peers;
+        let to = self.to;
         let may_fail = self.last_dial_failed.get() || peers.outbound_connection(to).is_none();
         let is_dial_requested = may_fail && !mutants::on(Mutant::NeverAskToDialBack) && peers.request_dial(to);
         if !is_dial_requested && peers.addresses(to).first().is_none() {
@@ -217,7 +220,8 @@ impl Sender {
 
     /// Sends the file from `offset` on. Returns only on failure.
     async fn send_pieces(&self, write: &mut WriteHalf<MaybeTlsStream>, mut offset: u64) -> Failure {
-        let (bytes, group) = (self.file.name().bytes, self.group);
+        let bytes = self.file.name().bytes;
+        let group = self.group;
         while offset < bytes {
             let length =
                 usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(self.peers.services.snapshots.piece_bytes);
@@ -313,7 +317,8 @@ impl AnswerReader<'_> {
         }
         match header.kind {
             FrameKind::SnapshotOffset => {
-                let (offset, bytes) = (decode_offset(&self.body)?, file.name().bytes);
+                let offset = decode_offset(&self.body)?;
+                let bytes = file.name().bytes;
                 if offset > bytes {
                     return Err(Failure::Retryable(format!("node {to} claims to have {offset} bytes of {bytes}")));
                 }

@@ -80,7 +80,8 @@ impl Wakeups {
     fn begin_round(this: &Bound<'_, Self>) -> PyResult<u64> {
         let mut queue = this.get().queue.lock();
         queue.last_round += 1;
-        let (round, covered_until_ns) = (queue.last_round, queue.covered_until_ns);
+        let round = queue.last_round;
+        let covered_until_ns = queue.covered_until_ns;
         drop(queue);
         if !this.get().is_simulated && now_ns() >= covered_until_ns {
             Self::set_timer(this)?;

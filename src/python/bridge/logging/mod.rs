@@ -273,7 +273,8 @@ impl tracing::Subscriber for Subscriber {
     }
 
     fn new_span(&self, span: &span::Attributes<'_>) -> span::Id {
-        let (id, mut content) = (self.next_id.fetch_add(1, Ordering::Relaxed), FieldCollector::default());
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let mut content = FieldCollector::default();
         span.record(&mut content);
         self.open
             .lock()

@@ -43,7 +43,8 @@ fn try_python_logging(record: LogRecord) -> bool {
             }
         });
     });
-    let (deadline, mut guard) = (Instant::now() + LOGGING_TIMEOUT, is_written.lock());
+    let deadline = Instant::now() + LOGGING_TIMEOUT;
+    let mut guard = is_written.lock();
     while spawned.is_ok() && !*guard && Instant::now() < deadline {
         guard = is_written.wait(guard, Some(deadline.saturating_duration_since(Instant::now())));
     }

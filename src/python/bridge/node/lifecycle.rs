@@ -331,7 +331,8 @@ impl DriverHandle {
     /// Completes `close` when the driver's thread has ended or `JOIN_TIMEOUT` is over. Until then, schedules the next
     /// check.
     pub(super) fn reap(this: &Bound<'_, Self>) -> PyResult<()> {
-        let (py, handle) = (this.py(), this.get());
+        let py = this.py();
+        let handle = this.get();
         let mut state = handle.state.lock();
         let has_ended = state.lifecycle.thread.as_ref().is_none_or(JoinHandle::is_finished);
         let has_timed_out = state.lifecycle.join_until.is_some_and(|until| instant() >= until);

@@ -38,7 +38,8 @@ pub fn to_dict<'py>(
     status: &Status,
     application: &ApplicationMetrics,
 ) -> PyResult<Bound<'py, PyDict>> {
-    let (driver, calls) = (&status.measured, &application.calls);
+    let driver = &status.measured;
+    let calls = &application.calls;
     let clients = &driver.for_clients;
     let limits = PyDict::new(py);
     for ((_, name), (in_bridge, in_driver)) in LIMITS.iter().zip(calls.refusals.iter().zip(driver.refusals)) {

@@ -27,7 +27,8 @@ impl RecordingCallback {
     #[pyo3(signature = (*arguments: "object"))]
     fn __call__(&self, arguments: &Bound<'_, PyTuple>) -> PyResult<Py<PyAny>> {
         // The guard makes the interpreter's exit wait for this call, which could otherwise abort the process.
-        let (py, _call) = (arguments.py(), PythonCall::begin());
+        let py = arguments.py();
+        let _call = PythonCall::begin();
         let returned = self.function.call1(py, arguments);
         if let Err(error) = &returned {
             self.raised.bind(py).append(error.value(py))?;

@@ -23,7 +23,8 @@ const STRING_BYTES: u64 = HEAD_BYTES + 48;
 #[pyo3(signature = (data: "bytes"))]
 pub fn weigh_msgpack(mut data: &[u8]) -> (u64, u64, u64) {
     let Some(outer) = Head::read(&mut data) else { return (0, 0, 0) };
-    let (mut total, mut heaviest) = (outer.weight, 0);
+    let mut total = outer.weight;
+    let mut heaviest = 0;
     for _ in 0..outer.values {
         if data.is_empty() {
             break;
@@ -36,7 +37,8 @@ pub fn weigh_msgpack(mut data: &[u8]) -> (u64, u64, u64) {
 
 /// Weighs the next value with all that it contains. It does not recurse, because the value may have any depth.
 fn weigh_value(data: &mut &[u8]) -> u64 {
-    let (mut weight, mut values_left) = (0u64, 1u64);
+    let mut weight = 0u64;
+    let mut values_left = 1u64;
     while values_left > 0 {
         let Some(head) = Head::read(data) else { break };
         weight = weight.saturating_add(head.weight);
@@ -137,7 +139,8 @@ pub fn weigh_json(mut data: &[u8]) -> u64 {
 /// Consumes a string in JSON, after its opening quote. Returns its weight. A `\u` escape may be any character, so the
 /// widest is assumed.
 fn json_text_weight(data: &mut &[u8]) -> u64 {
-    let (mut is_escaped, mut may_be_wide) = (false, false);
+    let mut is_escaped = false;
+    let mut may_be_wide = false;
     let end = data.iter().position(|byte| {
         let is_end = *byte == b'"' && !is_escaped;
         may_be_wide |= is_escaped && *byte == b'u';

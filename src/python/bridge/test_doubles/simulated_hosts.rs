@@ -138,7 +138,8 @@ impl Machines {
     /// Let this process run from `now` on. Return its machine's steady clock and wall clock.
     fn enter(&self, machine: usize, pid: u64, now: u64) -> PyResult<(u64, u64)> {
         with_machines(&[machine], |it| {
-            let (instant, now) = (it.began + Duration::from_nanos(now), it.host.clocks(machine, now));
+            let instant = it.began + Duration::from_nanos(now);
+            let now = it.host.clocks(machine, now);
             it.current = Some(Owner { machine, pid });
             clock::set(Some(SimulatedClocks { now, instant, step: it.clock_step }));
             (now.boottime_ns, now.wall_ns)

@@ -149,7 +149,8 @@ impl Search<'_> {
         // call of unknown outcome.
         let count = self.calls.len();
         for turn in from..ROUNDS * count {
-            let (round, at) = (turn / count, turn % count);
+            let round = turn / count;
+            let at = turn % count;
             let call = self.calls[at];
             let is_its_turn = call.ended.is_some() == (round <= ENDED);
             if !is_its_turn || call.called > earliest_end || is_chosen(at) {

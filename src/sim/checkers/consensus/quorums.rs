@@ -52,7 +52,8 @@ impl Voters {
         let NodeView { id, cursors, ticks, conf, .. } = *view;
         let before = self.nodes.remove(&machine);
         let Some(mut record) = before else {
-            let (conf, committed) = (conf.clone(), VecDeque::new());
+            let conf = conf.clone();
+            let committed = VecDeque::new();
             self.nodes.insert(
                 machine,
                 NodeRecord { id, cursors, ticks, conf, committed, unchecked_term: None, leader_term: 0 },

@@ -67,7 +67,8 @@ impl LockState {
 
 impl Checker for LocksChecker {
     fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
-        let (machine, now) = (context.machine, context.now);
+        let machine = context.machine;
+        let now = context.now;
         match event {
             MachineEvent::Stopped { .. } => {
                 for lock in self.locks.values_mut() {

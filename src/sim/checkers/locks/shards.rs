@@ -78,7 +78,8 @@ impl Checker for Shards {
         }
         let reporting = self.last.len();
         self.last.retain(|machine, _| ending.healthy.iter().any(|(healthy, _)| healthy == machine));
-        let (count, machines) = (self.count, self.last.len());
+        let count = self.count;
+        let machines = self.last.len();
         // Peers usually refuse a machine whose disk was replaced, and then do not see it.
         let sees_unhealthy = self.last.values().any(|(_, members)| (machines + 1..=reporting).contains(members));
         if skips.count(Reason::UnhealthyMachine, sees_unhealthy) {

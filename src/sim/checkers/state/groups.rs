@@ -138,7 +138,8 @@ impl Checker for GroupsChecker {
     fn on_recovery(&mut self, _: &RecoveredLog) -> Verdict {
         // Outcomes are forgotten, because the recovered log may apply a command whose call has ended as not committed.
         let calls = std::mem::take(&mut self.calls).into_iter().map(|(number, (group, _))| (number, (group, None)));
-        let (removed, removals) = (std::mem::take(&mut self.removed), std::mem::take(&mut self.removals));
+        let removed = std::mem::take(&mut self.removed);
+        let removals = std::mem::take(&mut self.removals);
         let ids = std::mem::take(&mut self.ids);
         let maybe_lost = ids.keys().copied().collect();
         *self = Self { calls: calls.collect(), removed, removals, ids, maybe_lost, ..Self::default() };
@@ -153,7 +154,8 @@ impl Checker for GroupsChecker {
             // The checks below leave these groups out.
             skips.count(Reason::StuckGroup, !ending.lost_groups.is_empty() || !ending.blocked_moves.is_empty());
         }
-        let (shown, lost) = (ending.shown_leaderless, &ending.lost_groups);
+        let shown = ending.shown_leaderless;
+        let lost = &ending.lost_groups;
         if shown > lost.len() as u64 {
             return Err(format!("a node shows {shown} groups without a leader, but only {lost:?} lack a majority"));
         }

@@ -87,14 +87,16 @@ impl World {
         // The members are always watched, and the shards only while this application wants more of them.
         for (name, listed) in [(MEMBERS, &members), (SHARDS, &held)].into_iter().take(1 + usize::from(wants_more)) {
             if !locks.pending.values().any(|call| matches!(call, LockCall::Holders(it) if *it == name)) {
-                let (token, seen) = (self.next_lock_token(), listed.iter().map(|it| it.holder.token).collect());
+                let token = self.next_lock_token();
+                let seen = listed.iter().map(|it| it.holder.token).collect();
                 locks.pending.insert(token, LockCall::Holders(name));
                 process.queues.inbox.requests.push(Request::WatchHolders { token, name: name.into(), seen });
             }
         }
         let Some(plan) = plan else { return false };
         if !plan.give_up.is_empty() {
-            let (kept, members) = (own.len() - plan.give_up.len(), owners.len());
+            let kept = own.len() - plan.give_up.len();
+            let members = owners.len();
             self.report(machine, &MachineEvent::GivesUpShards { kept, members });
         }
         let given_up = locks.claims.values_mut().filter(|claim| plan.give_up.contains(&(claim.name as usize)));
@@ -109,7 +111,8 @@ impl World {
     /// Claims the shard `number`, or a presence if `number` is at least `FIRST_PRESENCE`.
     fn claim_for_share(&mut self, process: &mut Process, number: u64, sent_ns: u64) {
         let locks = &mut process.application.locks;
-        let (claim, ttl_ns) = (locks.numbers.next_claim(), self.lock_ttl(MAIN_LOG));
+        let claim = locks.numbers.next_claim();
+        let ttl_ns = self.lock_ttl(MAIN_LOG);
         locks.claims.insert(claim, Claim { name: number, held: None });
         locks.sharer.planned_with.get_or_insert_default().push((claim, false));
         let (name, permits) =

@@ -22,7 +22,8 @@ impl Now {
     /// The wall-clock time at boottime 0. It changes only when the wall clock is set or slewed. `None` if the wall
     /// clock reads 0.
     pub fn epoch_ns(&self) -> Option<i64> {
-        let (wall_ns, boottime_ns) = (i64::try_from(self.wall_ns).ok()?, i64::try_from(self.boottime_ns).ok()?);
+        let wall_ns = i64::try_from(self.wall_ns).ok()?;
+        let boottime_ns = i64::try_from(self.boottime_ns).ok()?;
         (wall_ns > 0).then(|| wall_ns.saturating_sub(boottime_ns))
     }
 

@@ -17,7 +17,8 @@ impl AppChannelService<'_> {
     fn published_status(&self) -> Status {
         let status = self.app_channels.main_log.status.lock().clone();
         let of_groups = status.group_health.as_ref().and_then(|health| health.trouble.clone());
-        let (obstacle, of_disks) = (self.node.obstacle(self.network.routes()), self.node.describe_hung_disks());
+        let obstacle = self.node.obstacle(self.network.routes());
+        let of_disks = self.node.describe_hung_disks();
         let of_stalls = self.node.describe_stalls();
         let of_snapshots = self.node.groups.status_reports.snapshot_trouble();
         let of_names = self.node.describe_name_claims();

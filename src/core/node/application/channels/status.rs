@@ -266,7 +266,8 @@ impl AppChannelService<'_> {
         if std::mem::replace(&mut self.app_channels.reported.uncommitted_refusals, *count) < *count
             && self.node.may_log("uncommitted")
         {
-            let (limit, max_bytes) = ("max_uncommitted_bytes", self.node.settings.tuning.max_uncommitted_bytes);
+            let limit = "max_uncommitted_bytes";
+            let max_bytes = self.node.settings.tuning.max_uncommitted_bytes;
             tracing::warn!(
                 node = self.node.id,
                 limit,

@@ -84,7 +84,8 @@ impl LeaderBalancer {
         if now < *self.warm_up_ends_at.get_or_insert(now + warm_up) {
             return None;
         }
-        let (new, old) = (own_load.round() as u64, self.reported);
+        let new = own_load.round() as u64;
+        let old = self.reported;
         let has_changed = old.is_none_or(|old| new.abs_diff(old) > old / 16 + 1);
         has_changed.then(|| *self.reported.insert(new))
     }
@@ -167,7 +168,8 @@ impl LeaderBalancer {
         let Some(peer_load) = self.load_of(to).filter(|_| self.reported.is_some() && load >= BUSY_LOAD_MIN) else {
             return true;
         };
-        let (peer_load, own_load) = (peer_load + load, self.own_load - load);
+        let peer_load = peer_load + load;
+        let own_load = self.own_load - load;
         // The allowed difference is half of that in `is_much_busier`. With the full difference, a small change of load
         // could make `to` transfer the group back.
         peer_load - own_load <= (peer_load / 4.0 + LOAD_MARGIN) / 2.0

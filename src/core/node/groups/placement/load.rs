@@ -69,7 +69,8 @@ impl Load {
     pub fn measure_log(&mut self, volume: &ReplicaUsage, bytes: impl FnOnce(u64, u64) -> u64) {
         // `truncated` is the index before the log's first entry.
         if self.measured.is_none_or(|(then, _)| then.truncated != volume.truncated) {
-            let (low, high) = (volume.truncated.saturating_add(1), volume.applied.saturating_add(1));
+            let low = volume.truncated.saturating_add(1);
+            let high = volume.applied.saturating_add(1);
             self.measured = Some((*volume, if low < high { bytes(low, high) } else { 0 }));
         }
     }

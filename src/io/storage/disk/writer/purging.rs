@@ -74,7 +74,9 @@ impl DiskWriter {
     /// Removes the retained entries that are in the file `through`, or in an older one.
     fn release_retained(&mut self, through: FileKey) -> Result<(), StorageError> {
         let (_, tightest) = self.released_files(&self.store.files.closed_files());
-        let (mut batch, mut touched, reader) = (LogBatch::default(), Vec::new(), DiskReader(self.store.clone()));
+        let mut batch = LogBatch::default();
+        let mut touched = Vec::new();
+        let reader = DiskReader(self.store.clone());
         for (group, state) in self.groups.iter_mut().filter(|(_, state)| retention::start_of(state) < state.truncated) {
             let Some(last) = self.store.files.places().read().last_index_through(*group, through) else { continue };
             // The term of the last removed entry is stored with its index. If it cannot be read, all the others go too.
@@ -84,7 +86,8 @@ impl DiskWriter {
             touched.push(*group);
         }
         if !touched.is_empty() {
-            let (written_at, now) = (self.store.files.written_at(through), SystemTime::now());
+            let written_at = self.store.files.written_at(through);
+            let now = SystemTime::now();
             let has_expired =
                 self.options.retention.is_some_and(|limits| retention::has_expired(written_at, limits, now));
             tightest.filter(|_| !has_expired).into_iter().for_each(|cause| self.early_losses.note(cause));
@@ -156,7 +159,8 @@ impl DiskWriter {
         let Some(state) = self.groups.get(&group) else { return Ok(true) };
         let extent = self.store.files.places().read().extent_after(group, state.truncated.0);
         if extent.is_some_and(|(oldest, _)| oldest <= through) {
-            let (truncated, last) = (state.truncated.0, state.last_index);
+            let truncated = state.truncated.0;
+            let last = state.last_index;
             let read = DiskReader(self.store.clone()).entries(group, truncated + 1, last + 1, u64::MAX);
             // A part of the entries would replace all of them.
             let Some(entries) = read.ok().filter(|entries| entries.len() as u64 == last - truncated) else {

@@ -62,7 +62,10 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
     let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));
     let contents = contents.ok_or_else(|| damaged("its end is missing or damaged"))?;
     let BackupContents { format, files, removed, without_replica, .. } = contents;
-    let (mut main_log, mut groups, mut start, mut has_tail) = (None, Vec::new(), 0_u64, false);
+    let mut main_log = None;
+    let mut groups = Vec::new();
+    let mut start = 0_u64;
+    let mut has_tail = false;
     for name in files {
         let original_head = if main_log.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
         let section = Section { file: blob.clone(), start, bytes: name.bytes, original_head };

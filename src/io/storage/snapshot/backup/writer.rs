@@ -152,7 +152,8 @@ fn backup_checksum(original_head: &[u8], head: &[u8], files: &[SnapshotName], en
     let mut hasher = Hasher::new();
     hasher.update(head);
     for (position, name) in files.iter().enumerate() {
-        let (mut checksum, mut bytes) = (name.checksum, name.bytes);
+        let mut checksum = name.checksum;
+        let mut bytes = name.bytes;
         if position == 0 {
             bytes = bytes.saturating_sub(original_head.len() as u64);
             // Removes `original_head` from the first file's checksum. CRC-32 is linear: the file's checksum is that of

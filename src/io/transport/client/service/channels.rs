@@ -91,7 +91,8 @@ type Notice = (FrameKind, ChannelId, Vec<u8>);
 impl ServedClient {
     /// Handles the frames that have arrived.
     pub(super) fn handle_frames(self: &Rc<Self>, peers: &Peers) -> Result<(), ClientEnd> {
-        let (limit, mut notices) = (peers.options.client_frame_bytes_max, Vec::new());
+        let limit = peers.options.client_frame_bytes_max;
+        let mut notices = Vec::new();
         let mut duplex = self.duplex.borrow_mut();
         while let Some((header, body)) = duplex.next_frame(limit).inspect_err(|error| record_limit(peers, error))? {
             match (header.kind, header.group) {
@@ -120,7 +121,8 @@ impl ServedClient {
 
     /// Opens a channel, unless it is known.
     fn open_channel(self: &Rc<Self>, peers: &Peers, id: ChannelId) -> Result<Option<Notice>, ClientEnd> {
-        let (clients, by_id) = (&peers.services.clients, &mut self.channels.borrow_mut().by_id);
+        let clients = &peers.services.clients;
+        let by_id = &mut self.channels.borrow_mut().by_id;
         if by_id.contains_key(&id) {
             return Ok(None);
         }

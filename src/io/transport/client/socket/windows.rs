@@ -132,10 +132,13 @@ fn create_instance(path: &Path) -> io::Result<OwnedHandle> {
 
 /// Returns the pipe if it belongs to this process's user.
 fn if_own<P: AsRawHandle>(pipe: P) -> io::Result<P> {
-    let (handle, mut owner, mut descriptor) = (pipe.as_raw_handle(), null_mut(), LocalMemory(null_mut()));
+    let handle = pipe.as_raw_handle();
+    let mut owner = null_mut();
+    let mut descriptor = LocalMemory(null_mut());
     // SAFETY: the pipe is open. `owner` points into `descriptor`, which outlives its use.
     let owner = unsafe {
-        let (kind, part) = (SE_KERNEL_OBJECT, OWNER_SECURITY_INFORMATION);
+        let kind = SE_KERNEL_OBJECT;
+        let part = OWNER_SECURITY_INFORMATION;
         match GetSecurityInfo(handle, kind, part, &mut owner, null_mut(), null_mut(), null_mut(), &mut descriptor.0) {
             0 => user_text(owner)?,
             error => return Err(io::Error::from_raw_os_error(error as i32)),
@@ -150,11 +153,14 @@ fn if_own<P: AsRawHandle>(pipe: P) -> io::Result<P> {
 /// The id of this process's user, such as "S-1-5-21-1-2-3-1000".
 fn own_user() -> io::Result<String> {
     // The buffer is aligned for a TOKEN_USER, and has space for the longest id (68 bytes) after it.
-    let (mut token, mut buffer, mut bytes) = (null_mut(), [0_u64; 16], 0);
+    let mut token = null_mut();
+    let mut buffer = [0_u64; 16];
+    let mut bytes = 0;
     // SAFETY: the token has no other owner. The buffer has the given size, and is read only after it was filled.
     unsafe {
         check(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &mut token))?;
-        let (token, size) = (OwnedHandle::from_raw_handle(token), size_of_val(&buffer) as u32);
+        let token = OwnedHandle::from_raw_handle(token);
+        let size = size_of_val(&buffer) as u32;
         check(GetTokenInformation(token.as_raw_handle(), TokenUser, buffer.as_mut_ptr().cast(), size, &mut bytes))?;
         user_text((*buffer.as_ptr().cast::<TOKEN_USER>()).User.Sid)
     }

@@ -49,7 +49,9 @@ pub fn checksum(number: RowNumber, value: &[u8]) -> u32 {
 #[inline]
 pub fn checksum_by_crc(number: RowNumber, value_crc: u32, value_bytes: usize) -> u32 {
     static SHIFTS: [[OnceLock<Box<Shift>>; 256]; 8] = [const { [const { OnceLock::new() }; 256] }; 8];
-    let (mut term, mut rest, mut place) = (number, value_bytes, 0);
+    let mut term = number;
+    let mut rest = value_bytes;
+    let mut place = 0;
     while rest > 0 {
         let digit = rest % 256;
         let shift = SHIFTS[place][digit].get_or_init(|| shift_by((digit as u64) << (8 * place)));
@@ -85,7 +87,8 @@ pub fn row_numbers_from(first: i64) -> impl Iterator<Item = RowNumber> {
     let hash = |key| with_digits(key, crc32fast::hash);
     // What the last two digits add to the CRC of a key that ends in 00. It is the same for keys of any length.
     let endings = ENDINGS.get_or_init(|| std::array::from_fn(|ending| hash(100 + ending as i64) ^ hash(100)));
-    let (mut hundreds, mut base) = (0, 0);
+    let mut hundreds = 0;
+    let mut base = 0;
     (first..).map(move |key| {
         if key / 100 == 0 {
             return hash(key);
@@ -101,7 +104,8 @@ pub fn row_numbers_from(first: i64) -> impl Iterator<Item = RowNumber> {
 pub fn with_digits<T>(number: i64, read: impl FnOnce(&[u8]) -> T) -> T {
     // The digits are written from the right, so the byte before them is already the sign of a negative number.
     let mut text = [b'-'; 20];
-    let (mut start, mut rest) = (text.len(), number.unsigned_abs());
+    let mut start = text.len();
+    let mut rest = number.unsigned_abs();
     while rest > 0 || start == text.len() {
         start -= 1;
         text[start] = b'0' + (rest % 10) as u8;

@@ -83,7 +83,8 @@ impl Rows {
 
     /// Return the value, or None.
     fn get<'py>(&self, key: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        let (wanted, store) = (Key::of(key)?, self.0.lock());
+        let wanted = Key::of(key)?;
+        let store = self.0.lock();
         let value = wanted.and_then(|key| match &*store {
             Store::Keyed(keyed) => keyed.get(&key),
             Store::Listed(listed) => listed.get(key.as_i64()?),
@@ -142,7 +143,8 @@ impl Rows {
 
     /// Return up to `limit` keys in the table's order, and the cursor for the next ones. The first cursor is 0.
     fn page<'py>(&self, py: Python<'py>, cursor: i64, limit: usize) -> PyResult<(Vec<Bound<'py, PyAny>>, i64)> {
-        let (mut keys, mut next) = (Vec::new(), cursor);
+        let mut keys = Vec::new();
+        let mut next = cursor;
         match &*self.0.lock() {
             Store::Keyed(keyed) => {
                 for row in keyed.rows_from(cursor).take(limit) {
@@ -210,8 +212,10 @@ impl Rows {
         end: Option<&Bound<'py, PyAny>>,
         reverse: bool,
     ) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let (py, prefix) = (prefix.py(), Key::of_text(prefix)?);
-        let (after, end) = (after.map(to_key).transpose()?, end.map(to_key).transpose()?);
+        let py = prefix.py();
+        let prefix = Key::of_text(prefix)?;
+        let after = after.map(to_key).transpose()?;
+        let end = end.map(to_key).transpose()?;
         let store = self.0.lock();
         let keys = if reverse {
             store.keyed()?.sorted(prefix, end, after).rev().take(limit).map(Row::to_key).collect()
@@ -325,7 +329,8 @@ impl Drop for Rows {
     /// Frees large rows on another thread, so that the event loop does not stall.
     fn drop(&mut self) {
         let store = self.0.get_mut();
-        let ((rows, bytes), empty) = (store.size(), store.emptied());
+        let (rows, bytes) = store.size();
+        let empty = store.emptied();
         discard(std::mem::replace(store, empty), rows, bytes);
     }
 }

@@ -131,7 +131,8 @@ impl Page {
 
     /// Gives a part of the buffer another length, and returns it. The rows from the offset `following` on lie after it.
     fn resize(&mut self, part: Range<usize>, length: usize, following: usize) -> &mut [u8] {
-        let (end, total) = (part.start + length, self.bytes.len());
+        let end = part.start + length;
+        let total = self.bytes.len();
         if end != part.end {
             let growth = end.saturating_sub(part.end);
             reserve(&mut self.bytes, growth);

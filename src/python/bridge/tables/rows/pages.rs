@@ -23,7 +23,8 @@ pub trait Rank: Ord + Clone {
 
     /// As `binary_search` of a slice.
     fn search(&self, page: &Page) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, page.len());
+        let mut low = 0;
+        let mut high = page.len();
         while low < high {
             let middle = (low + high) / 2;
             match self.order_of(page.row(middle)) {

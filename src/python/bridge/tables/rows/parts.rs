@@ -25,7 +25,9 @@ pub struct RowParts {
 impl RowParts {
     /// Return the next keys and their values, or None at the end.
     fn read<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Part<'py>>> {
-        let (mut keys, mut values, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut values = Vec::new();
+        let mut bytes = 0;
         while keys.len() < PART_ROWS_MAX && bytes < PART_BYTES {
             let Some((key, value)) = self.rows.next() else { break };
             bytes += key.size_bytes() + value.len();
