@@ -209,7 +209,10 @@ impl Hosts {
 
     /// The leader's address, if an attempt to reach it is due. Schedules the next attempt.
     pub fn leader_to_dial(&mut self, now: Duration) -> Option<Address> {
-        let (_, leader) = self.leader.clone().filter(|_| now >= self.leader_due)?;
+        if now < self.leader_due {
+            return None;
+        }
+        let (_, leader) = self.leader.clone()?;
         self.leader_due = now + self.leader_backoff.next_delay();
         Some(leader)
     }

@@ -243,7 +243,9 @@ impl<C: Connection> Client<C> {
                 return;
             }
             Request::CancelWait { token } => {
-                if let (Some(call), Some(link)) = (self.calls.cancel_wait(token), &mut self.links.host) {
+                if let Some(call) = self.calls.cancel_wait(token)
+                    && let Some(link) = &mut self.links.host
+                {
                     link.put(&ClientRequest::Cancel { call });
                 }
                 return;

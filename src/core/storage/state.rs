@@ -113,7 +113,9 @@ impl GroupState {
             }
             next = Some(entry.index.saturating_add(1));
         }
-        if let (Some(first), Some(last)) = (write.entries.first(), write.entries.last()) {
+        if let Some(first) = write.entries.first()
+            && let Some(last) = write.entries.last()
+        {
             change.terms_changed |= self.replace_terms(first.index, &write.entries);
             change.bounds_changed = true;
             self.last_index = last.index;

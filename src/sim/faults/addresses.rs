@@ -41,7 +41,7 @@ impl World {
             for (id, address) in &mut self.machines[machine].launch.listed {
                 if *id == own_id {
                     address.clone_from(&own_address);
-                } else if let (false, Some(new)) = (is_member, current.get(id)) {
+                } else if !is_member && let Some(new) = current.get(id) {
                     address.clone_from(new);
                 }
             }

@@ -54,11 +54,11 @@ impl World {
     /// off.
     fn is_intact(&self, machine: MachineId) -> bool {
         let machine_state = &self.machines[machine];
-        let process =
-            machine_state.process.as_ref().filter(|_| machine_state.should_run && !machine_state.is_written_off);
-        process.is_some_and(|process| {
-            process.is_formed() && self.newest_members().membership.members.contains_key(&process.id)
-        })
+        machine_state.should_run
+            && !machine_state.is_written_off
+            && machine_state.process.as_ref().is_some_and(|process| {
+                process.is_formed() && self.newest_members().membership.members.contains_key(&process.id)
+            })
     }
 
     /// Whether the remaining machines are a quorum according to any voter among them. What a learner knows does not

@@ -107,9 +107,10 @@ impl World {
     /// the cluster.
     fn calling_process(&self, machine: MachineId) -> Option<&Process> {
         let machine_state = &self.machines[machine];
-        let process =
-            machine_state.process.as_ref().filter(|_| self.may_call(machine) && !machine_state.is_written_off)?;
-        process.is_formed().then_some(process)
+        if !self.may_call(machine) || machine_state.is_written_off {
+            return None;
+        }
+        machine_state.process.as_deref().filter(|process| process.is_formed())
     }
 
     /// The operator asks for a membership change.

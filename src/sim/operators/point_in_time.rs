@@ -104,10 +104,10 @@ impl World {
     pub(crate) fn back_up_point_in_time(&mut self, pid: ProcessId) {
         let machine = &self.machines[pid.machine];
         let point_in_time_backups = &mut self.callers.point_in_time_backups;
-        let Some(process) = machine.process.as_ref().filter(|_| point_in_time_backups.rng.u32(0..BACKUP_EVERY) == 0)
-        else {
+        let Some(process) = &machine.process else { return };
+        if point_in_time_backups.rng.u32(0..BACKUP_EVERY) > 0 {
             return;
-        };
+        }
         if point_in_time_backups.bases.is_empty() || point_in_time_backups.rng.u32(0..8) == 0 {
             // With the index 0, any snapshot that has the application's state will do.
             let name = process.node.main_log().engine.backup_file(0);

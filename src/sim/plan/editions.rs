@@ -91,7 +91,10 @@ impl Plan {
             plan.draw_locks(&mut rng);
         }
         let mut rng = stream(0x0d);
-        if let Some(ttl) = plan.lock_ttl.filter(|_| edition >= 12 && rng.u32(0..3) > 0) {
+        if let Some(ttl) = plan.lock_ttl
+            && edition >= 12
+            && rng.u32(0..3) > 0
+        {
             plan.draw_gaps(&mut rng, ttl);
         }
         let mut rng = stream(0x0e);
@@ -107,7 +110,9 @@ impl Plan {
             plan.draw_empty_messages(&mut rng);
         }
         let is_small = (plan.spares, plan.remotes) == (0, 0);
-        if let Some(mut rng) = rare(14, 0x10, if edition >= 16 { 12 } else { 3 }).filter(|_| is_small) {
+        if let Some(mut rng) = rare(14, 0x10, if edition >= 16 { 12 } else { 3 })
+            && is_small
+        {
             plan.draw_long_isolated_leader(&mut rng);
         }
         if let Some(mut rng) = rare(15, 0x11, 5) {
@@ -131,10 +136,15 @@ impl Plan {
         if let Some(mut rng) = rare(18, 0x17, 6) {
             plan.draw_entry_limits(&mut rng);
         }
-        if let Some(mut rng) = rare(18, 0x18, 4).filter(|_| plan.spares == 0 && plan.idle_periods.is_empty()) {
+        if let Some(mut rng) = rare(18, 0x18, 4)
+            && plan.spares == 0
+            && plan.idle_periods.is_empty()
+        {
             plan.draw_lost_answers(&mut rng);
         }
-        if let Some(mut rng) = rare(19, 0x19, 6).filter(|_| plan.spares == 0) {
+        if let Some(mut rng) = rare(19, 0x19, 6)
+            && plan.spares == 0
+        {
             plan.draw_one_way_dialling(&mut rng);
         }
         plan.detects_process_ends = edition >= 20;
@@ -142,10 +152,15 @@ impl Plan {
         // Work under a lock then goes on until its lease ends, even if its process has ended (rule L4).
         plan.tuning.release_locks_on_exit = plan.sees_exits || rare(29, 0x29, 2).is_none();
         let is_simple = plan.idle_periods.is_empty() && plan.cannot_dial.is_empty();
-        if let Some(mut rng) = rare(20, 0x20, 6).filter(|_| is_simple && plan.spares == 0) {
+        if let Some(mut rng) = rare(20, 0x20, 6)
+            && is_simple
+            && plan.spares == 0
+        {
             plan.draw_brief_leader_faults(&mut rng);
         }
-        if let Some(mut rng) = rare(22, 0x21, 3).filter(|_| is_simple) {
+        if let Some(mut rng) = rare(22, 0x21, 3)
+            && is_simple
+        {
             plan.draw_groups(&mut rng);
         }
         let mut rng = stream(0x23);
@@ -171,7 +186,9 @@ impl Plan {
         plan.checks_replays = plan.takes_snapshots && plan.idle_periods.is_empty() && rare(30, 0x30, 2).is_some();
         plan.applies_in_steps = rare(32, 0x46, if plan.checks_replays { 2 } else { 10 }).is_some();
         let may_move = plan.groups > 0 && !plan.keeps_leader && !loses_groups;
-        if let Some(mut rng) = rare(31, 0x45, 3).filter(|_| may_move) {
+        if let Some(mut rng) = rare(31, 0x45, 3)
+            && may_move
+        {
             plan.draw_locks_in_moving_groups(&mut rng);
         }
         if let Some(mut rng) = rare(31, 0x41, 5) {
@@ -186,16 +203,28 @@ impl Plan {
         plan.has_spare_disks = rare(34, 0x70, 4).is_some() && !plan.has_install_faults;
         plan.takes_metadata_snapshots = rare(34, 0x71, 5).is_some();
         plan.has_durable_state |= plan.takes_metadata_snapshots;
-        if let Some(mut rng) = rare(40, 0xa1, 3).filter(|_| plan.takes_snapshots) {
+        if let Some(mut rng) = rare(40, 0xa1, 3)
+            && plan.takes_snapshots
+        {
             plan.draw_retention(&mut rng);
         }
-        if let Some(mut rng) = rare(43, 0xc6, 3).filter(|_| !plan.has_install_faults) {
+        if let Some(mut rng) = rare(43, 0xc6, 3)
+            && !plan.has_install_faults
+        {
             plan.tuning.catch_up_entries = *pick(&mut rng, &[100, 1000]);
         }
-        if let Some(mut rng) = rare(45, 0xd1, 4).filter(|_| is_simple && !plan.keeps_leader && !loses_groups) {
+        if let Some(mut rng) = rare(45, 0xd1, 4)
+            && is_simple
+            && !plan.keeps_leader
+            && !loses_groups
+        {
             plan.draw_changing_addresses(&mut rng);
         }
-        if let Some(mut rng) = rare(46, 0xe1, 5).filter(|_| is_simple && !plan.keeps_leader && !loses_groups) {
+        if let Some(mut rng) = rare(46, 0xe1, 5)
+            && is_simple
+            && !plan.keeps_leader
+            && !loses_groups
+        {
             plan.draw_duplicates(&mut rng);
         }
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
@@ -242,7 +271,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(46, 0xe0, 50) {
             plan = plain(*pick(&mut rng, &[3, 5, 5, 5]));
             plan.draw_deposed_leaders(&mut rng);
-        } else if let Some(mut rng) = rare(47, 0xe3, 3).filter(|_| plan.uses_files) {
+        } else if let Some(mut rng) = rare(47, 0xe3, 3)
+            && plan.uses_files
+        {
             plan = plain(*pick(&mut rng, &[3, 5, 5]));
             plan.draw_damage(&mut rng);
         }

@@ -316,9 +316,10 @@ impl World {
     /// Puts a frame into the client's socket, unless the connection has closed or broken.
     pub(super) fn reply_arrives(&mut self, connection: ConnectionId, frame: Vec<u8>) {
         let remotes = &self.callers.remotes;
-        let Some(wire) = remotes.wires.get(&connection).filter(|_| !remotes.broken.contains(&connection)) else {
+        if remotes.broken.contains(&connection) {
             return;
-        };
+        }
+        let Some(wire) = remotes.wires.get(&connection) else { return };
         wire.socket.borrow_mut().received.push_back(frame);
         self.wake_remote(wire.remote, self.now);
     }

@@ -101,7 +101,9 @@ impl Engine {
 
     /// Makes a connected peer count in raft-rs' next quorum check, as if it had answered a heartbeat.
     fn count_as_active(&mut self, peer: NodeId) {
-        if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer).filter(|_| self.peers.connected.contains(&peer)) {
+        if self.peers.connected.contains(&peer)
+            && let Some(progress) = self.raw.raft.mut_prs().get_mut(peer)
+        {
             progress.recent_active = true;
         }
     }

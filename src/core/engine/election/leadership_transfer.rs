@@ -161,7 +161,7 @@ impl Transfers {
 
     /// The target that a call has named; `None` while this node closes, because any voter will do then.
     fn required_target(&self) -> Option<NodeId> {
-        self.requested_target.filter(|_| self.closing_until_ns.is_none())
+        if self.closing_until_ns.is_some() { None } else { self.requested_target }
     }
 
     /// The connection to `peer` has ended or changed: the TimeoutNow message that makes the peer campaign may be lost.
@@ -185,7 +185,9 @@ impl Transfers {
         effects: &mut Vec<Effect>,
     ) {
         if let Some(outcome) = self.outcome(raw, connected, calls) {
-            self.past_targets.extend(outcome.iter().filter(|_| self.closing_until_ns.is_some()));
+            if self.closing_until_ns.is_some() {
+                self.past_targets.extend(outcome.iter());
+            }
             self.stage = TransferStage::Idle;
             self.requested_target = None;
             effects.extend(calls.take_all().into_iter().map(|(Waiter { token, .. }, _)| match &outcome {
@@ -281,13 +283,13 @@ impl Transfers {
         let voters = prs.conf().voters().ids();
         let others = voters.iter().filter(|voter| self.is_eligible_target(*voter));
         let others = others.filter(|voter| self.step_down_targets.is_empty() || self.step_down_targets.contains(voter));
-        let ready =
-            others.filter(|voter| self.required_target().is_none_or(|named| named == *voter)).filter_map(|voter| {
-                let progress = prs.get(voter).filter(|_| connected.contains(&voter))?;
-                // A voter that has reconnected must first answer a probe. Until then it may not know its leader.
-                let is_caught_up = progress.state == ProgressState::Replicate && progress.matched >= self.committed;
-                (is_caught_up && progress.recent_active).then_some((progress.matched, voter))
-            });
+        let others = others.filter(|voter| self.required_target().is_none_or(|named| named == *voter));
+        let ready = others.filter(|voter| connected.contains(voter)).filter_map(|voter| {
+            let progress = prs.get(voter)?;
+            // A voter that has reconnected must first answer a probe. Until then it may not know its leader.
+            let is_caught_up = progress.state == ProgressState::Replicate && progress.matched >= self.committed;
+            (is_caught_up && progress.recent_active).then_some((progress.matched, voter))
+        });
         ready.max().map(|(_, voter)| voter)
     }
 

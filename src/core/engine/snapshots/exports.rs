@@ -81,7 +81,10 @@ impl Engine {
             self.store_replay_record();
         }
         let lost_state = self.exports.as_mut().and_then(|exports| exports.lost_state.take());
-        lost_state.filter(|_| !self.repairs.is_receiving()).map_or(Ok(()), Err)
+        match lost_state {
+            Some(lost_state) if !self.repairs.is_receiving() => Err(lost_state),
+            _ => Ok(()),
+        }
     }
 
     /// Requests a snapshot with the application's state, at entry `index` or a later one; by default, at the
@@ -117,7 +120,8 @@ impl Engine {
     pub(super) fn whole_snapshot(&self) -> Option<(SnapshotName, ConfState)> {
         let is_whole = !self.snapshots.is_metadata_snapshot || mutants::on(Mutant::SendMetadataSnapshot);
         let export = self.exports.as_ref().and_then(|exports| exports.file.as_ref());
-        export.or(self.snapshots.newest.as_ref().filter(|_| is_whole)).cloned()
+        let newest = if is_whole { self.snapshots.newest.as_ref() } else { None };
+        export.or(newest).cloned()
     }
 
     /// Lets raft-rs send that snapshot. Drops an export after which the log does not continue.

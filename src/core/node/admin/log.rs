@@ -49,7 +49,7 @@ impl Node {
             None if main_log.has_passed(group) => return Ok(None),
             None => false,
         };
-        let replica = self.group(group).filter(|_| is_here);
+        let replica = if is_here { self.group(group) } else { None };
         let engine = &replica.ok_or_else(|| refused(format!("node {me} has no replica of it")))?.engine;
         let ((start, start_term), (end, end_term)) = engine.readable_range();
         let members = self.members.borrow();

@@ -72,8 +72,10 @@ impl Node {
     /// is closed.
     pub(in crate::node) fn begin_failure(&mut self, group: GroupId) {
         let now = self.now.uptime;
-        let is_in_use = self.groups.is_in_use(group) == Some(true);
-        let Some(local) = self.groups.replicas.get_mut(&group).filter(|_| is_in_use) else { return };
+        if self.groups.is_in_use(group) != Some(true) {
+            return;
+        }
+        let Some(local) = self.groups.replicas.get_mut(&group) else { return };
         let engine = &mut local.replica.engine;
         engine.set_application_failed(true);
         let recent = local.failure.as_ref().filter(|last| now < last.at + 2 * BACKOFF_MAX);
@@ -124,7 +126,8 @@ impl Node {
         let Some(local) = self.groups.replicas.get_mut(&group).filter(|it| it.has_failed() && !it.is_ending()) else {
             return;
         };
-        let (engine, Some(failure)) = (&mut local.replica.engine, &mut local.failure) else { return };
+        let Some(failure) = &mut local.failure else { return };
+        let engine = &mut local.replica.engine;
         // Without an application there are no snapshots, so only a rebuild can compact a log that has grown too long.
         let is_due = failure.rebuild_at.is_some_and(|at| now >= at) || engine.needs_compaction();
         if !failure.may_rebuild(now) || !is_due || self.closing.has_begun() {

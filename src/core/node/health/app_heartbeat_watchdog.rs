@@ -51,8 +51,11 @@ impl Node {
         let me = self.id;
         let now = self.now.uptime;
         let passed = now.saturating_sub(std::mem::replace(&mut heartbeat_watchdog.ticked_at, now)).min(TICK_GAP_MAX);
-        heartbeat_watchdog.silence =
-            heartbeat_watchdog.silence.map(|silence| silence + passed).filter(|_| !self.closing.has_begun());
+        if self.closing.has_begun() {
+            heartbeat_watchdog.silence = None;
+        } else if let Some(silence) = &mut heartbeat_watchdog.silence {
+            *silence += passed;
+        }
         // An application can stall in its replay, before its first heartbeat.
         let is_hung = heartbeat_watchdog.silence >= Some(SILENCE_MAX) || self.progress_watchdog.of(me).is_some();
         let has_grace = is_hung && !mutants::on(Mutant::YieldToFirstResumed);

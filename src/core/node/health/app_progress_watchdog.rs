@@ -145,11 +145,8 @@ impl Node {
     /// Whether entries have waited too long in a pause. Only the event loop can end one. So the pause counts until the
     /// loop's last progress, and is not blamed for other code that blocks the loop.
     fn is_pause_stalled(&self) -> bool {
-        let (Some(pause_tick), Some(progress_tick)) =
-            (self.progress_watchdog.pause_tick, self.progress_watchdog.progress_tick)
-        else {
-            return false;
-        };
+        let Some(pause_tick) = self.progress_watchdog.pause_tick else { return false };
+        let Some(progress_tick) = self.progress_watchdog.progress_tick else { return false };
         progress_tick.saturating_sub(pause_tick) > self.ticks_in(self.stall_period() * STALL_PERIODS)
     }
 

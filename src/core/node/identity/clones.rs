@@ -50,7 +50,10 @@ impl Node {
             members.record.peers.get(&theirs.node).is_some_and(|ours| is_clone(theirs, ours, earlier_nonces))
         };
         self.clones.retain(|member| membership.contains_key(member));
-        for &peer in membership.keys().filter(|_| !mutants::on(Mutant::OverlookClones)) {
+        if mutants::on(Mutant::OverlookClones) {
+            return;
+        }
+        for &peer in membership.keys() {
             let Some(report) = self.groups.status_reports.report_of(peer) else { continue };
             let found = report.admitted.iter().filter(differs).map(|theirs| &theirs.node).chain(&report.clones);
             for &member in found.filter(|member| membership.contains_key(member)) {

@@ -52,10 +52,15 @@ impl Node {
         // Only one stage is written at a time: a stage names the data directories of the initial members, and while one
         // such set is being written, no other may be accepted (rule M1). A stage that is dropped here is not lost: once
         // the write is durable, `Bootstrap::handle_stage_stored` derives the next stage from the peers' reports.
-        let Some(stage) = stage.filter(|_| self.records.stages.is_empty()) else { return };
+        if !self.records.stages.is_empty() {
+            return;
+        }
+        let Some(stage) = stage else { return };
         let (number, record) = {
             let mut members = self.members.borrow_mut();
-            if let (BootstrapStage::Unformed, Some(initial_members)) = (&members.record.stage, stage.identities()) {
+            if let BootstrapStage::Unformed = members.record.stage
+                && let Some(initial_members) = stage.identities()
+            {
                 // All initial members have stated their versions: to this node, or else to the peer whose stage it
                 // adopts.
                 let lowest = initial_members.keys().map(|initial_member| members.stated_version(*initial_member)).min();

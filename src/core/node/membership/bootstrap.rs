@@ -43,8 +43,10 @@ impl Node {
     /// The ID and address of a member of an existing cluster that has reached this node. Always `None` for a node
     /// without a name, which cannot ask to join.
     fn living_member(&self) -> Option<(NodeId, String)> {
-        let is_used = self.settings.name.is_some() && !mutants::on(Mutant::BootstrapBesideCluster);
-        self.members.borrow().living_member.clone().filter(|_| is_used)
+        if self.settings.name.is_none() || mutants::on(Mutant::BootstrapBesideCluster) {
+            return None;
+        }
+        self.members.borrow().living_member.clone()
     }
 
     /// Applies [`Self::restraint`], and stores the next stage of the bootstrap protocol if it allows one.

@@ -49,7 +49,9 @@ impl Node {
         self.groups.status_reports.set_name_claims(confirmed.map(|(id, claim)| (*id, claim.address.clone())).collect());
 
         let Some(address) = self.groups.status_reports.name_claims().remove(&me) else { return };
-        if let Some(warning) = self.describe_name_claim(me, &address).filter(|_| self.may_log("name claimed")) {
+        if let Some(warning) = self.describe_name_claim(me, &address)
+            && self.may_log("name claimed")
+        {
             tracing::warn!(node = me, "{warning}");
         }
     }

@@ -99,7 +99,8 @@ impl SharedConnection {
 
     /// Sends a channel's last frame. The node then ends the channel.
     pub fn send_goodbye(&mut self, id: ChannelId) {
-        let (Ok(duplex), Some(channel)) = (&mut self.duplex, self.channels.get_mut(&id)) else { return };
+        let Ok(duplex) = &mut self.duplex else { return };
+        let Some(channel) = self.channels.get_mut(&id) else { return };
         if !std::mem::replace(&mut channel.is_closed, true) {
             duplex.put_frame(FrameKind::Goodbye, id, &[]);
         }
@@ -233,7 +234,8 @@ impl SharedConnection {
     }
 
     fn ping_if_due(&mut self) -> Result<(), String> {
-        let (Ok(duplex), Some(pings)) = (&mut self.duplex, &mut self.pings) else { return Ok(()) };
+        let Ok(duplex) = &mut self.duplex else { return Ok(()) };
+        let Some(pings) = &mut self.pings else { return Ok(()) };
         let now = Instant::now();
         let timeout = self.silence_timeout;
         if now < pings.next_at {

@@ -199,7 +199,9 @@ impl LogFiles {
                 DeferredChange::Truncate(bytes) => Some(*bytes),
                 DeferredChange::Write(..) => None,
             });
-            if let (Some(bytes), Some((queue, number))) = (bytes, file.name) {
+            if let Some(bytes) = bytes
+                && let Some((queue, number)) = file.name
+            {
                 truncations.push(Truncation { path: file.path.clone(), queue, number, bytes });
             }
         }
@@ -262,9 +264,12 @@ impl LogFiles {
             let error = |error| file_error::io(&open.path, "read", error);
             let mut header = Vec::new();
             Cursor { file: open.clone(), offset: 0 }.take(256).read_to_end(&mut header).map_err(error)?;
-            let (Some(start), Some((queue, number))) = (header_len(&header), open.name) else { continue };
+            let Some(start) = header_len(&header) else { continue };
+            let Some((queue, number)) = open.name else { continue };
             let found = places.add_file(key, &open.file, start as u64..self.written_bytes(queue, number));
-            if let (FileQueue::Append, Some(found)) = (queue, found.map_err(error)?) {
+            if let Some(found) = found.map_err(error)?
+                && queue == FileQueue::Append
+            {
                 sequences.insert(number, found);
             }
         }
@@ -576,7 +581,9 @@ impl OpenFile {
         if !self.defer(|| DeferredChange::Write(offset, bytes.to_vec())) {
             self.try_io("write", |inner| inner.write_making_space(offset, bytes))?;
             // After a file's header, each write of raft-engine is one batch.
-            if let Some((queue, number)) = self.name.filter(|_| offset > 0) {
+            if offset > 0
+                && let Some((queue, number)) = self.name
+            {
                 let file = FileKey::new(queue, number);
                 self.try_io("write", |inner| inner.shared.places.write().add_written(file, offset, bytes))?;
                 self.write_zeros_after(offset..offset.saturating_add(bytes.len() as u64));

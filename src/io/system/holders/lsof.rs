@@ -31,7 +31,9 @@ fn parse_processes(text: &str) -> Vec<(u32, String)> {
     for line in text.lines() {
         if let Some(id) = line.strip_prefix('p').and_then(|id| id.parse().ok()) {
             found.push((id, String::new()));
-        } else if let (Some(name), Some((_, last))) = (line.strip_prefix('c'), found.last_mut()) {
+        } else if let Some(name) = line.strip_prefix('c')
+            && let Some((_, last)) = found.last_mut()
+        {
             *last = name.chars().filter(|c| !c.is_control()).collect();
         }
     }

@@ -93,7 +93,9 @@ pub(in crate::transport) async fn dial(
     let mut stream = encrypt(peers, socket, peer, seed.unwrap_or(address)).await?;
     let handshake = async {
         // All nodes may have the name of a seed, so that name does not show that this is the peer (rule M10).
-        if let (Some(_), Some(certificate)) = (seed, stream.certificate()) {
+        if seed.is_some()
+            && let Some(certificate) = stream.certificate()
+        {
             let checked = check_known_hosts(certificate, &addresses, &format!("the certificate of node {peer}"));
             checked.transpose().map_err(|refusal| HandshakeError::ByUs { peer, refusal })?;
         }
@@ -285,7 +287,9 @@ fn check_certificate(stream: &MaybeTlsStream, hello: &Hello, peers: &Peers) -> R
             Refusal::new(RefusalCode::Certificate, reason)
         }
     })?;
-    if let (Role::Peer | Role::Snapshot, Some(certificate)) = (hello.role, stream.certificate()) {
+    if let Role::Peer | Role::Snapshot = hello.role
+        && let Some(certificate) = stream.certificate()
+    {
         let checked = check_known_hosts(certificate, &peers.addresses(hello.from), &owner);
         checked.unwrap_or_else(|| check_name(certificate, &hello.advertise, &owner))?;
     }

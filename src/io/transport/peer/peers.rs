@@ -219,7 +219,7 @@ impl Peers {
                 replaced.extend(peer.dialled.iter().cloned());
             }
         }
-        let endpoint = stream.socket().peer_addr().ok().filter(|_| dialled);
+        let endpoint = if dialled { stream.socket().peer_addr().ok() } else { None };
         let (socket, session) = stream.into_parts();
         let (read, write) = socket.into_split();
         let number = self.last_connection_number.get() + 1;

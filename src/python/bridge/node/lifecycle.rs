@@ -182,7 +182,9 @@ impl DriverHandle {
     pub(super) fn unwatch(&self, py: Python<'_>) {
         let _call = PythonCall::begin();
         // Only a waker with a descriptor, and without its own thread, was registered with `add_reader`.
-        if let Some(fd) = self.waker.fd().filter(|_| !self.waker.has_thread()) {
+        if let Some(fd) = self.waker.fd()
+            && !self.waker.has_thread()
+        {
             let removed = interrupts::retry(py, || self.futures.event_loop(py).call_method1("remove_reader", (fd,)));
             if let Err(error) = removed {
                 interrupts::report(py, error, None);
@@ -343,7 +345,7 @@ impl DriverHandle {
         let thread = state.lifecycle.thread.take();
         let close_waiters = std::mem::take(&mut state.lifecycle.close_waiters);
         drop(state);
-        if let (Some(thread), true) = (thread, has_ended) {
+        if has_ended && let Some(thread) = thread {
             // The driver has sent its last completion, so even a panic after that changes nothing.
             let _ = thread.join();
         }
@@ -370,7 +372,9 @@ impl Drop for DriverHandle {
             return;
         }
         self.waker.close();
-        if let (Phase::Running | Phase::Closing, Some(app_channel)) = (state.lifecycle.phase, self.app_channel.get()) {
+        if let Phase::Running | Phase::Closing = state.lifecycle.phase
+            && let Some(app_channel) = self.app_channel.get()
+        {
             app_channel.inbox.request(Request::Close { drain: Duration::ZERO });
         }
         // The thread ends by itself. Joining it here could block the interpreter.

@@ -211,8 +211,10 @@ impl Guest for PythonGuest {
     }
 
     fn apply(&mut self, now: u64, machine: usize, entries: &[AppliedCommand]) -> usize {
-        let replica = self.replicas.get(&machine).filter(|_| !self.is_over);
-        let Some(replica) = replica else { return 0 };
+        if self.is_over {
+            return 0;
+        }
+        let Some(replica) = self.replicas.get(&machine) else { return 0 };
         Python::attach(|py| replica.apply(py, now, entries)).unwrap_or_else(|error| {
             self.end(error);
             0

@@ -32,7 +32,8 @@ impl Checker for LogBudget {
         if skips.count(Reason::NoQuorum, !ending.has_healthy_quorum) {
             return Ok(());
         }
-        let (allowed, mut sums) = (self.allowed, BTreeMap::<_, u64>::new());
+        let allowed = self.allowed;
+        let mut sums = BTreeMap::<_, u64>::new();
         for log in ending.logs.iter().filter(|log| log.group != MAIN_LOG) {
             if !skips.count(Reason::PendingSnapshot, log.is_taking_snapshot || log.awaits_retry) {
                 *sums.entry(log.machine).or_default() += log.bytes_with_trail.saturating_sub(log.allowance);

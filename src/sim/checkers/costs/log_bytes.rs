@@ -46,7 +46,7 @@ impl Checker for LogBytes {
             {
                 continue;
             }
-            let starts = self.starts.get(machine).copied().filter(|_| self.has_checkpoints).unwrap_or(1);
+            let starts = if self.has_checkpoints { self.starts.get(machine).copied().unwrap_or(1) } else { 1 };
             // One more snapshot may be in progress, or its compaction may have waited for a follower.
             let allowed = self.snapshot_bytes.max(*allowance).saturating_mul(starts + 1);
             if *bytes > allowed {

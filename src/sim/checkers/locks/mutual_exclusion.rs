@@ -72,9 +72,12 @@ impl Checker for LocksChecker {
         match event {
             MachineEvent::Stopped { .. } => {
                 for lock in self.locks.values_mut() {
-                    let until =
-                        lock.held_by.get(&machine).filter(|_| self.work_outlives_process && machine < FIRST_REMOTE);
-                    lock.lingers_until = lock.lingers_until.max(until.copied().unwrap_or(0));
+                    if self.work_outlives_process
+                        && machine < FIRST_REMOTE
+                        && let Some(until) = lock.held_by.get(&machine)
+                    {
+                        lock.lingers_until = lock.lingers_until.max(*until);
+                    }
                     lock.remove_machine(machine);
                 }
             }

@@ -50,7 +50,7 @@ impl ClusterClock {
     pub fn advance(&mut self, boottime_ns: u64) {
         let passed_ns = boottime_ns.saturating_sub(std::mem::replace(&mut self.updated_ns, boottime_ns));
         let is_new = std::mem::take(&mut self.is_new) && !mutants::on(Mutant::CountTimeTwice);
-        if let Some(reading) = self.reading.as_mut().filter(|_| !is_new) {
+        if !is_new && let Some(reading) = &mut self.reading {
             reading.age_ns = reading.age_ns.saturating_add(passed_ns);
             reading.timestamp_ns = reading.timestamp_ns.saturating_add(if self.is_stopped { 0 } else { passed_ns });
         }
@@ -72,7 +72,10 @@ impl ClusterClock {
     pub fn run_without_leader(&mut self, is_connected: bool, longest_timeout_ns: u64) {
         let silent_ns = self.updated_ns.saturating_sub(*self.silent_since_ns.get_or_insert(self.updated_ns));
         let is_silent = silent_ns > longest_timeout_ns;
-        if let Some(reading) = self.reading.as_mut().filter(|_| is_silent && !self.is_stopped) {
+        if is_silent
+            && !self.is_stopped
+            && let Some(reading) = &mut self.reading
+        {
             reading.timestamp_ns = reading.timestamp_ns.saturating_sub(silent_ns.saturating_add(longest_timeout_ns));
         }
         self.is_stopped = is_silent || !is_connected;
@@ -134,7 +137,10 @@ impl ClusterClock {
 
 /// The leader's time in an append or a heartbeat; `None` for other messages, and for those of older builds.
 pub fn leaders_time(message: &Message) -> Option<u64> {
-    message.deprecated_priority.checked_sub(1).filter(|_| is_from_leader(message))
+    if !is_from_leader(message) {
+        return None;
+    }
+    message.deprecated_priority.checked_sub(1)
 }
 
 fn is_from_leader(message: &Message) -> bool {

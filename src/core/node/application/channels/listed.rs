@@ -99,9 +99,10 @@ impl AppChannelService<'_> {
     /// The node's status, with the Raft state of `group` in place of the main log's. Without a replica of `group`, it
     /// is the node's status unchanged.
     fn status_of_group(&mut self, group: GroupId) -> Status {
-        let Some(replica) = self.node.group(group).filter(|_| group != MAIN_LOG) else {
+        if group == MAIN_LOG {
             return self.status_for_operators();
-        };
+        }
+        let Some(replica) = self.node.group(group) else { return self.status_for_operators() };
         // Thousands of groups may ask in one round.
         let mut status = self.published_status();
         let known_version = |id| self.node.known_version(id, group, self.network.routes());

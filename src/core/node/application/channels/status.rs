@@ -148,7 +148,7 @@ impl AppChannelService<'_> {
         let metadata =
             |id: &NodeId| membership.members.get(id).map(|member| member.metadata.clone()).unwrap_or_default();
         let known_version = |id| self.node.known_version(id, replica.group, self.network.routes());
-        let builds = |id| self.node.builds(id).filter(|_| replica.group == MAIN_LOG).cloned();
+        let builds = |id| if replica.group == MAIN_LOG { self.node.builds(id).cloned() } else { None };
         let peers = engine.peers.iter().map(|(id, _)| PeerStatus {
             id: *id,
             known_version: known_version(*id),

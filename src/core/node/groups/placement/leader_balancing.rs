@@ -165,9 +165,11 @@ impl LeaderBalancer {
     /// Whether a group with this load may go to its preferred leader `to`, which is chosen without regard to load. A
     /// busy group stays if `to` would then have clearly more load than this node.
     pub fn allows_transfer(&self, to: NodeId, load: f64) -> bool {
-        let Some(peer_load) = self.load_of(to).filter(|_| self.reported.is_some() && load >= BUSY_LOAD_MIN) else {
+        let is_busy = self.reported.is_some() && load >= BUSY_LOAD_MIN;
+        if !is_busy {
             return true;
-        };
+        }
+        let Some(peer_load) = self.load_of(to) else { return true };
         let peer_load = peer_load + load;
         let own_load = self.own_load - load;
         // The allowed difference is half of that in `is_much_busier`. With the full difference, a small change of load

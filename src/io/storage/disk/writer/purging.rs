@@ -90,7 +90,9 @@ impl DiskWriter {
             let now = SystemTime::now();
             let has_expired =
                 self.options.retention.is_some_and(|limits| retention::has_expired(written_at, limits, now));
-            tightest.filter(|_| !has_expired).into_iter().for_each(|cause| self.early_losses.note(cause));
+            if !has_expired && let Some(cause) = tightest {
+                self.early_losses.note(cause);
+            }
             let mut has_changed = false;
             for group in &touched {
                 has_changed |= self.history.note_loss(*group, written_at.unwrap_or(now));
@@ -107,8 +109,10 @@ impl DiskWriter {
 
     /// Returns how many of the `closed` files are not kept for retained entries, and the tightest limit on those.
     fn released_files(&self, closed: &[(FileKey, u64)]) -> (usize, Option<EarlyLoss>) {
-        let limits = self.options.retention.filter(|_| !self.history.has_ended(SystemTime::now()));
-        let Some(limits) = limits else { return (closed.len(), None) };
+        let Some(limits) = self.options.retention else { return (closed.len(), None) };
+        if self.history.has_ended(SystemTime::now()) {
+            return (closed.len(), None);
+        }
         let files = &self.store.files;
         let counts =
             self.groups.iter().map(|(group, state)| (*group, state.truncated.0 - retention::start_of(state).0));

@@ -68,10 +68,10 @@ impl BackupContents {
         read_exact(file, &mut footer, footer_offset)?;
         let (length, checksum) = footer.split_at(8);
         let message_len = length.try_into().map_or(u64::MAX, u64::from_le_bytes);
-        let Some(message_offset) = footer_offset.checked_sub(message_len).filter(|_| message_len <= MESSAGE_BYTES_MAX)
-        else {
+        if message_len > MESSAGE_BYTES_MAX {
             return Ok(None);
-        };
+        }
+        let Some(message_offset) = footer_offset.checked_sub(message_len) else { return Ok(None) };
         let mut message = vec![0; usize::try_from(message_len).unwrap_or(0)];
         read_exact(file, &mut message, message_offset)?;
         let mut hasher = Hasher::new();

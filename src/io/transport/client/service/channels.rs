@@ -74,7 +74,8 @@ impl Channels {
         let before = channel.pending.load();
         let result = change(channel);
         self.load = self.load.with_change(before, channel.pending.load());
-        Some((result, channel.pending.take_credit(self.requests_max).filter(|_| id != NO_CHANNEL)))
+        let credit = channel.pending.take_credit(self.requests_max);
+        Some((result, if id == NO_CHANNEL { None } else { credit }))
     }
 
     /// Ends an open channel, and returns its number.
@@ -162,7 +163,9 @@ impl ServedClient {
         let number = self.end_channel(peers, id);
         let Channels { by_id, closed, .. } = &mut *self.channels.borrow_mut();
         by_id.remove(&id);
-        if let Some(number) = number.filter(|_| self.process.is_some()) {
+        if let Some(number) = number
+            && self.process.is_some()
+        {
             let now = Instant::now();
             closed.drain(..closed.partition_point(|(_, at)| *at + EXIT_WAIT < now));
             closed.push_back((number, now));

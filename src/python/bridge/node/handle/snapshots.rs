@@ -55,7 +55,9 @@ impl DriverHandle {
     fn store_check(&self, py: Python<'_>, digests: &Bound<'_, PyAny>, is_in_doubt: bool) -> PyResult<()> {
         self.check_call(py)?;
         let results = self.state_machine.replay.take_results();
-        if let (Ok(app_channel), false) = (self.running_channel(py), self.state_machine.replay.is_pending()) {
+        if let Ok(app_channel) = self.running_channel(py)
+            && !self.state_machine.replay.is_pending()
+        {
             let digests = digests.call1((results,))?.extract()?;
             app_channel.inbox.request(Request::Replay(ReplayRequest::Check {
                 index: app_channel.cursor.applied(),

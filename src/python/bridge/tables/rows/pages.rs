@@ -162,7 +162,9 @@ impl<R: Rank> Pages<R> {
         let next = self.0.range(bound..).nth(1).filter(has_few).map(|(next, _)| next);
         let Some(second) = this.or(next).cloned() else { return };
         let mut pair = self.0.range_mut(..=&second).rev();
-        if let (Some((_, later)), Some((_, earlier))) = (pair.next(), pair.next()) {
+        if let Some((_, later)) = pair.next()
+            && let Some((_, earlier)) = pair.next()
+        {
             Arc::make_mut(earlier).append(later);
             self.0.remove(&second);
         }
