@@ -28,7 +28,7 @@ jobs:
         with:
           fetch-depth: 0 # former releases are built from the history
           persist-credentials: false
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
           python-version: "3.11"
       - name: Use the Rust whose lints and instruction counts are known
@@ -49,7 +49,7 @@ jobs:
           POSTGRES_BIN: /usr/lib/postgresql/16/bin
       - name: Keep the logs with their seeds, and the inputs that fuzzing has found
         if: failure()
-        uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: nightly-${{ matrix.selection }}
           path: |
