@@ -66,10 +66,11 @@ def cargo_settings(target: str) -> tuple[dict[str, str], list[str]]:
         links.joinpath(program.name).unlink(missing_ok=True)
         links.joinpath(program.name).symlink_to(program)
     path = f"{links}{os.pathsep}{os.environ['PATH']}"
+    options = ["--ignore-rust-version"]  # Debian's Rust is older than the manifests require, but compiles the code
     if has_library(str(DEBIAN_RUST), target):  # such as libstd-rust-web-dev:arm64
-        return {"PATH": path}, []
+        return {"PATH": path}, options
     # Compile the standard library from source, which needs an unstable option.
-    return {"PATH": path, "RUSTC_BOOTSTRAP": "1"}, ["-Z", "build-std=std,panic_unwind"]
+    return {"PATH": path, "RUSTC_BOOTSTRAP": "1"}, [*options, "-Z", "build-std=std,panic_unwind"]
 
 
 def run(target: str, *command: str, python: str = OLDEST, flags: Sequence[str] = ()) -> None:
