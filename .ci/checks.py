@@ -18,6 +18,7 @@ from stages import MAKE, ROOT, Stage, choose, make_parser, run_all
 STAGES: Final = (
     Stage("lints", "verify-lints"),
     Stage("types", "verify-types"),
+    Stage("dashboard", "test-dashboard"),  # needs Node.js
     Stage("clippy", "verify-rust"),  # also compiles the fuzz targets
     Stage("stubs", "verify-stubs"),
     Stage("test", "test"),

@@ -15,6 +15,11 @@ test-windows: build ## Build the wheel for Windows, and test it under wine, whic
 	$(BIN)/mypy --platform win32 python
 	$(BIN)/python .ci/windows.py target/windows/dist $(ARGS)
 
+test-dashboard: ## Test the dashboard's JavaScript modules without a browser; needs Node.js 26
+	@node --eval 'process.exitCode = Number(parseInt(process.versions.node) < 26)' || \
+		{ echo "these tests need Node.js 26 or newer on PATH" >&2; exit 1; }
+	node --test --test-reporter=spec tests/dashboard/modules.test.mjs
+
 # CHROMIUM=/path/to/it if it has another name, or is not on PATH.
 test-browser: $(BROWSER_TOOLS) build ## Test the dashboard in headless Chromium, which is installed if it is missing; takes the pictures in docs/
 	CHROMIUM=$(CHROMIUM) $(BIN)/python -m pytest $(or $(ARGS),tests/browser)
@@ -67,4 +72,4 @@ former-package: build
 test-lowest: build ## Test the lowest versions of the dependencies, pydantic and pytest, with the oldest and the newest Python
 	$(BIN)/python .ci/lowest.py
 
-.PHONY: test-pythons test-windows test-browser test-alerts test-frameworks test-patroni test-upgrade test-deployments former-package test-lowest
+.PHONY: test-pythons test-windows test-dashboard test-browser test-alerts test-frameworks test-patroni test-upgrade test-deployments former-package test-lowest

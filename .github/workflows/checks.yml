@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lints, types, clippy, stubs, test, pythons, lowest, rust, slow, upgrade, instructions, wheel, sdist]
+        stage: [lints, types, dashboard, clippy, stubs, test, pythons, lowest, rust, slow, upgrade, instructions, wheel, sdist]
     permissions:
       contents: read
     steps:
@@ -31,6 +31,11 @@ jobs:
       - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
           python-version: "3.11"
+      - if: matrix.stage == 'dashboard'
+        uses: actions/setup-node@8fccf151e3ba8038c300f83b40c8fd1e94f9c5ce # v7.2.0
+        with:
+          node-version: "26"
+          package-manager-cache: false
       - name: Use the Rust whose lints and instruction counts are known
         run: rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt && rustup default 1.100.1
       - name: Keep cargo's downloads and the compiled dependencies

@@ -1,10 +1,10 @@
 // The dashboard's modules without a browser: what the page shows for the states that nodes send.
-// `test_dashboard_modules.py` runs this file.
+// `make test-dashboard` runs this file.
 
 import assert from "node:assert/strict";
 import { beforeEach, mock, test } from "node:test";
 
-const PAGE = "../../../../python/aioraft/_web/page";
+const PAGE = "../../python/aioraft/_web/page";
 const START_MS = 1.8e12;
 const HTTP = { 1: "http://a", 2: "http://b", 3: "http://c" };
 const CLIENT = 2 ** 63 + 2 ** 12;
