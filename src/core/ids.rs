@@ -15,11 +15,11 @@ pub const MAIN_LOG: GroupId = 1;
 pub const WHOLE_LOG: GroupId = 0;
 
 /// Marks a Durable frame that carries no index, but the load of the groups that its sender leads. Nodes use it to
-/// balance the leaders. Older releases ignore it, as they ignore all Durable frames that are not about [`MAIN_LOG`].
+/// balance the leaders.
 /// No group has this id.
 pub const LED_GROUPS: GroupId = GroupId::MAX;
 
-/// Marks a Durable frame that carries a [`GroupReport`](crate::messages::GroupReport). Older releases ignore it too.
+/// Marks a Durable frame that carries a [`GroupReport`](crate::messages::GroupReport).
 pub const GROUP_REPORT: GroupId = GroupId::MAX - 1;
 
 /// Identifies a pending call. The application chooses it, and does not reuse it while the call is pending.

@@ -2,13 +2,10 @@
 //!
 //! It keeps such commands, and sends all others. A command that has never left the client is certainly not committed at
 //! its deadline, whereas the outcome of one that the host holds is unknown (rule S4).
-//!
-//! A host of release 0.5.0 holds nothing. So a client that has met the new build, and has then moved to such a host,
-//! keeps the commands by itself.
 
 use super::link::{Connection, Host};
 use super::session::Client;
-use crate::engine::{FirstCommandObstacle, MachineStage};
+use crate::engine::MachineStage;
 use crate::messages::handshake::UpgradeFacts;
 use crate::messages::wire::printable;
 use crate::state::command::Command;
@@ -28,27 +25,15 @@ impl<C: Connection> Client<C> {
     pub(super) fn set_first_command_obstacle(&mut self, host: &mut Host, stated: Option<&str>) {
         host.may_hold_commands = false;
         self.has_met_unused_machine |= stated.is_some();
-        let obstacle = stated.map(printable).or_else(|| self.unstated_obstacle(host));
+        let obstacle = stated.map(printable);
         if obstacle.is_none() {
             self.proposals.release_held(self.now_ns);
         }
         self.status.edit().first_command_obstacle = obstacle;
     }
 
-    /// The obstacle that `host` would state if its release knew of the wait.
-    fn unstated_obstacle(&self, host: &Host) -> Option<String> {
-        let must_wait = self.has_met_unused_machine && host.ignores_added_machine;
-        must_wait.then(|| FirstCommandObstacle::Lacking(vec![host.id]).to_string())
-    }
-
     /// Keeps the unsent commands for the state machine from being sent, while the host would hold them.
     pub(super) fn hold_first_commands(&mut self) {
-        if self.has_met_unused_machine && self.status.first_command_obstacle().is_none() {
-            // The host's first status may not have arrived yet.
-            if let Some(obstacle) = self.links.host.as_ref().and_then(|link| self.unstated_obstacle(&link.host)) {
-                self.status.edit().first_command_obstacle = Some(obstacle);
-            }
-        }
         if self.status.first_command_obstacle().is_some() {
             self.proposals.hold_unsent(|command| command.kind().is_for_application());
         }
@@ -58,11 +43,7 @@ impl<C: Connection> Client<C> {
     /// Either the host's status is awaited, or an earlier host has received the command, so that it keeps its number.
     pub(super) fn must_keep_proposals(&self) -> bool {
         self.has_met_unused_machine
-            && self
-                .links
-                .host
-                .as_ref()
-                .is_some_and(|link| link.host.may_hold_commands || link.host.ignores_added_machine)
+            && self.links.host.as_ref().is_some_and(|link| link.host.may_hold_commands)
             && self.proposals.has_numbered(|command| command.kind().is_for_application())
     }
 

@@ -176,8 +176,8 @@ impl Hosts {
         self.avoided = Some((host, now + AVOID_DURATION));
     }
 
-    /// After how long an application counts as hung: `first`, doubled for each that has hung lately. Hosts of 0.3.0 do
-    /// not report a running query (rule H5), so a slow one would otherwise block each of them, and never be answered.
+    /// After how long an application counts as hung: `first`, doubled for each that has hung lately. A slow query
+    /// that its host does not report (rule H5) would otherwise block each host in turn, and never be answered.
     pub fn hang_timeout(&self, first: Duration, now: Duration) -> Duration {
         first * (1 << self.recent_hangs(now))
     }

@@ -1,27 +1,10 @@
 //! Turns text that releases send or store, in place of an error code, into types.
 //!
 //! The wire and disk formats have no field for these distinctions, and the other side may run an earlier release. So
-//! the phrases are formats: `tests/python/repository/test_matched_texts.py` pins them. No other module of the core
+//! the phrases are formats: `tests/python/repository/test_matched_texts.py` pins them. Only `compat`
 //! decides by the words of a message.
 
 use crate::engine::{LOCK_LOST_REASON, TERM_ENDED_REASON};
-
-/// Why a host does not serve a group, from the reason in [`Reply::NoGroup`](crate::messages::client::Reply::NoGroup).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GroupUnavailable {
-    /// The host has no replica of the group, or the replica has moved or failed. Waiting does not help.
-    NoUsableReplica,
-    /// The host hangs, starts or closes.
-    Temporarily,
-}
-
-impl GroupUnavailable {
-    /// Classifies a host's reason. One with no known phrase counts as temporary.
-    pub fn parse(reason: &str) -> Self {
-        let phrases = ["has no copy", "has moved", "has stopped, because"];
-        if phrases.iter().any(|phrase| reason.contains(phrase)) { Self::NoUsableReplica } else { Self::Temporarily }
-    }
-}
 
 /// Why a proposal was refused, from the reason in [`Failure::Refused`](crate::engine::Failure::Refused). A host sends
 /// its clients only that text.
@@ -43,7 +26,6 @@ impl RefusalCause {
     }
 }
 
-/// Release 0.3.0 writes this phrase too. After a rollback it keeps and shows the reason, but would drop a new field.
 const IN_BATCH: &str = ", for this entry or a later one of its batch";
 const STALLED: &str = " was stalled";
 
@@ -107,21 +89,6 @@ impl StalledWork {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_missing_moved_or_failed_replica_makes_a_group_unavailable_for_good() {
-        let lasting = [
-            "node 2 has no copy of the group",
-            "the group has moved to other nodes",
-            "the node's copy of the group has stopped, because its code raised KeyError",
-        ];
-        for reason in lasting {
-            assert_eq!(GroupUnavailable::parse(reason), GroupUnavailable::NoUsableReplica, "{reason}");
-        }
-        for reason in ["the node's copy of the group has stopped", "the event loop of node 2 hangs"] {
-            assert_eq!(GroupUnavailable::parse(reason), GroupUnavailable::Temporarily, "{reason}");
-        }
-    }
 
     #[test]
     fn a_stop_reason_is_parsed_as_it_was_formatted() {

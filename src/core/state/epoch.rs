@@ -15,7 +15,7 @@ const TERM_BITS: u32 = 32;
 /// The highest epoch.
 const EPOCH_MAX: u64 = (1 << (63 - INDEX_BITS)) - 1;
 
-/// Marks a reader's position as qualified. Clients of older releases know no epochs, and send plain indexes.
+/// Marks a reader's position as qualified. Without it, the position is a plain index.
 pub const IS_QUALIFIED: u64 = 1 << 63;
 
 /// 2026-01-01, in seconds since 1970. No cluster is older than this.

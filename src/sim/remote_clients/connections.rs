@@ -271,7 +271,6 @@ impl World {
             commit: engine.status().commit,
             application_applied: index,
             peers: others.map(peer).collect(),
-            lists_locks: true,
             ..Status::default()
         };
         self.send_reply(connection, Reply::Answered { call, index, answer: &status.encode_to_vec() });

@@ -1,9 +1,8 @@
 //! Holds the first commands for a state machine that was added to a running cluster (rule D8).
 //!
 //! A member without the state machine stops at the first command for it, and from then on no member can return to a
-//! build without it. So a node proposes such a command only once no connected member states that it has none. It decides
-//! by itself, because the leader may run a release that knows nothing of this wait. A leader checks again, because the
-//! proposing node may just have started, and not be connected to all members yet.
+//! build without it. So a node proposes such a command only once no connected member states that it has none.
+//! A leader checks again, because the proposing node may just have started, and not be connected to all members yet.
 //!
 //! Only the engine of the main log takes part.
 
@@ -21,7 +20,7 @@ use crate::state::versions;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(u8)]
 pub enum MachineStage {
-    /// Nothing is known, as of a node of release 0.4.0.
+    /// Nothing is known: the peer has not connected yet, or the log is that of a group.
     Unstated = 0,
     /// The node has no state machine.
     Absent = 1,
@@ -142,16 +141,6 @@ impl Engine {
             self.handle_machine_used();
         }
         false
-    }
-
-    /// A connected member whose release does not state whether it has a state machine, while this node's is unused and
-    /// nothing holds its first command.
-    pub fn member_with_unstated_machine(&self) -> Option<NodeId> {
-        let state = &self.first_command;
-        if state.own != MachineStage::Added || self.first_command_obstacle().is_some() {
-            return None;
-        }
-        self.peers.connected.iter().copied().find(|peer| state.peers.get(peer) == Some(&MachineStage::Unstated))
     }
 
     /// This node's state machine has received a command, an upgrade or a state.

@@ -222,9 +222,7 @@ pub struct QuorumRecovery {
     pub last_index: u64,
 }
 
-/// A request about a group other than the main log. It is a separate kind of request, so that older builds (versions of
-/// aioraft) without groups refuse it. They would ignore a new field in an existing request, and carry the request out
-/// on the main log.
+/// A request about a group other than the main log.
 #[derive(Clone, PartialEq, Message)]
 pub struct InGroup {
     /// The group's kind.

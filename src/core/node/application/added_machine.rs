@@ -8,7 +8,7 @@ impl Node {
     /// Passes a peer's statement to the engine, and warns if the peer lacks this node's state machine.
     pub(in crate::node) fn check_peer_state_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
         self.raise_rejected_through(stated.rejected_through);
-        let stage = stated.machine_stage();
+        let stage = stated.stage;
         self.replica.engine.set_peer_machine_stage(peer, stage);
         let consequence = match self.replica.engine.machine_stage() {
             MachineStage::InUse => "and will stop at the first command for one",
@@ -40,25 +40,11 @@ impl Node {
         if std::mem::replace(&mut self.members.borrow_mut().upgrades.stage, stage) != stage {
             self.reporting.is_status_changed = true;
         }
-        if let Some(peer) = self.replica.engine.member_with_unstated_machine() {
-            self.warn_of_unstated_machine(peer);
-        }
         let obstacle = self.replica.engine.first_command_obstacle();
         if obstacle != self.reporting.first_command_obstacle {
             self.reporting.first_command_obstacle = obstacle;
             self.reporting.is_status_changed = true;
             self.with_clients_no_wake(MAIN_LOG, routes, |clients, context| clients.send_status_to_all(context));
-        }
-    }
-
-    fn warn_of_unstated_machine(&mut self, peer: NodeId) {
-        if self.may_log(("unstated machine", peer)) {
-            tracing::warn!(
-                node = self.id,
-                peer,
-                "node {peer} runs aioraft 0.4.0 or earlier, so commands do not wait for it: if its build has no state \
-                 machine, it discards them. In that case, roll this node back, and upgrade aioraft on all nodes first"
-            );
         }
     }
 }

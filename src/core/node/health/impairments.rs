@@ -4,7 +4,7 @@
 //! A member *works* if it is connected, can write its log, has nearly all of the log, reaches the other voters that
 //! work (`partial_partitions`), and its application has been accepted and is not stalled. Otherwise it has an
 //! [`Impairment`]. Each node reports on its own disk, links and application, and each leader on the voters that lag in
-//! its groups (`groups::status::reports`). What an older release does not report counts as working.
+//! its groups (`groups::status::reports`).
 //!
 //! The leader also uses the result to check the removal of a working voter. That of an impaired one stays possible.
 

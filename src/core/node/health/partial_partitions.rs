@@ -1,8 +1,7 @@
 //! Detects partial partitions: voters that run, but cannot reach each other (rule H3).
 //!
-//! Each voter reports the voters to which it has no connection. Earlier releases report none. Of each pair with a
-//! broken link, one does not count, so that all voters that count reach each other. Any majority of them can then
-//! commit.
+//! Each voter reports the voters to which it has no connection. Of each pair with a broken link, one does not
+//! count, so that all voters that count reach each other. Any majority of them can then commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Finds the members again through the seeds, after their addresses have changed (rule M10).
 //!
 //! A node without a leader has its environment resolve the seeds, and report which node answers at each address. So
-//! does a node that misses a member which cannot search by itself. An answer only decides where to dial. The handshake
+//! does a node that misses a member which has never connected. An answer only decides where to dial. The handshake
 //! of that connection makes all the usual checks.
 
 use std::collections::BTreeSet;
@@ -11,13 +11,9 @@ use crate::engine::NodeId;
 use crate::messages::{Discovered, Hello};
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Output, Routes};
-use crate::state::feature_level::Level;
 
 /// The backoff between two searches begins at one election timeout, and doubles up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
-
-/// The level of release 0.6.0.
-const FIRST_SEARCHING_LEVEL: Level = 9;
 
 /// The state of the searches since this node last missed no member.
 #[derive(Default)]
@@ -55,9 +51,9 @@ impl Node {
         }
     }
 
-    /// Whether a member is known to look for this node. Those of 0.5.0 do not, nor does one that has never connected.
+    /// Whether a member is known to look for this node. One that has never connected may not know the seeds.
     fn searches_by_itself(&self, peer: NodeId) -> bool {
-        self.members.borrow().record.levels.of(peer).is_some_and(|level| level >= FIRST_SEARCHING_LEVEL)
+        self.members.borrow().record.levels.of(peer).is_some()
     }
 
     /// A node has answered at one of the addresses of a seed. Dials it there, if it may be a member of this cluster.

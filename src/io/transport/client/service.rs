@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use self::channels::Channels;
 use crate::app_channel::measures::Limit;
+use crate::compat::release_0_6;
+use crate::messages::Capabilities;
 use crate::messages::NetworkEvent;
 use crate::messages::client::channels::{ChannelId, NO_CHANNEL};
 use crate::messages::client::{ANSWERS_BYTES_MAX, FRAME_BYTES_SOFT_MAX, ReadFailure, Reply};
@@ -61,6 +63,7 @@ struct ServedClient {
     address: String,
     /// Whether the client's certificate allows it to change anything.
     may_write: bool,
+    capabilities: Capabilities,
     /// The client's process, if it runs on this machine.
     process: Option<LocalProcess>,
     duplex: RefCell<Duplex>,
@@ -135,6 +138,7 @@ pub(in crate::transport) fn serve(
         source,
         address,
         may_write: handshake.rights.write,
+        capabilities: handshake.hello.capabilities,
         process: handshake.process,
         duplex: RefCell::new(Duplex::new(stream, handshake.version, FrameKind::ClientAnswer)),
         unsent_read_bytes: Cell::new(0),
@@ -202,6 +206,7 @@ impl ServedClients {
     /// is too large for a frame is replaced with an error.
     pub fn add_answer(&self, connection: u64, answer: Reply<'_>) {
         if let Some((client, id)) = self.admit_answer(connection, answer) {
+            let answer = release_0_6::reply_for(client.capabilities, answer);
             client.duplex.borrow_mut().put(id, |buffer| answer.put(buffer));
         }
     }

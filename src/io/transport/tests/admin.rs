@@ -327,17 +327,20 @@ async fn join_thread<T: Send + 'static>(thread: thread::JoinHandle<T>) -> T {
 }
 
 #[test]
-fn r1_a_node_does_not_ask_to_join_a_cluster_before_the_previous_release() {
+fn r1_a_tool_or_joining_node_refuses_a_node_before_the_previous_release() {
     run(async {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let join = AdminOperation::Join(Default::default());
-        let caller = ask(listener.local_addr().unwrap().to_string(), join, DEADLINE);
-        let (mut seed, _) = listener.accept().await.unwrap();
-        let levels = KnownLevels::from_words(&[1, 1, feature_level::OLDEST_PEER - 1]);
-        let welcome = HandshakeOffer::new(Hello { role: Role::Join, levels, ..hello(1, 0, 1) });
-        seed.write_all(&encode_offer(FrameKind::Welcome, &welcome).unwrap()).await.unwrap();
-        let Err(CallError::Refused(refusal)) = join_thread(caller).await else { panic!("it is not refused") };
-        assert_eq!(refusal.code, RefusalCode::Version);
+        for (role, operation) in
+            [(Role::Join, AdminOperation::Join(Default::default())), (Role::Admin, AdminOperation::Status(()))]
+        {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let caller = ask(listener.local_addr().unwrap().to_string(), operation, DEADLINE);
+            let (mut node, _) = listener.accept().await.unwrap();
+            let welcome =
+                HandshakeOffer::new(Hello { role, release: crate::messages::Release::UNKNOWN, ..hello(1, 0, 1) });
+            node.write_all(&encode_offer(FrameKind::Welcome, &welcome).unwrap()).await.unwrap();
+            let Err(CallError::Refused(refusal)) = join_thread(caller).await else { panic!("it is not refused") };
+            assert_eq!(refusal.code, RefusalCode::Version);
+        }
     });
 }
 

@@ -85,8 +85,8 @@ as_dict!(MemoryReport {
     max_state_bytes
 });
 
-// `counter_table!` calls this macro with the fields below, followed by all counters of `Status`. Older builds report
-// the version 0, which becomes 1, the first version. A `retention_ns` of 0 becomes None.
+// `counter_table!` calls this macro with the fields below, followed by all counters of `Status`. A `retention_ns` of
+// 0 becomes None.
 macro_rules! status_as_dict {
     ({ $($fields:tt)* } $($source:ident { $($(#[$meta:meta])* $counter:ident = $tag:tt,)* })*) => {
         as_dict!(Status { $($fields)* $($($counter,)*)* }
@@ -98,8 +98,7 @@ aioraft_core::counter_table!(status_as_dict {
     cluster, id, address, version, role, term, leader, trouble, impairment, voters_trouble, difference,
     failed_jobs, unswitched_logs, stall,
     machine => machine.map(AsDict),
-    machine_version => machine_version.max(1),
-    known_version => known_version.max(1),
+    machine_version, known_version,
     retention_ns => (retention_ns > 0).then_some(retention_ns),
     memory => memory.map(AsDict),
     memory_trouble, commit, applied, application_applied as python_applied, first_index, last_index, snapshot_index,
@@ -108,7 +107,6 @@ aioraft_core::counter_table!(status_as_dict {
     groups => groups.map(AsDict),
     group_health => group_health.map(AsDict),
     peers => peers.into_iter().map(AsDict).collect::<Vec<_>>(),
-    lists_locks,
 });
 
 /// Reads an `aioraft.MemoryStatus`.

@@ -111,7 +111,7 @@ impl ClusterClock {
         }
     }
 
-    /// Adds the reading to a message that this replica sends now. Older builds ignore both fields: raft-rs reads them
+    /// Adds the reading to a message that this replica sends now. raft-rs reads both fields
     /// only in other types of messages. The leader's time goes into `deprecated_priority`, and a voter's whole reading
     /// into `context`.
     pub fn attach(&self, message: &mut Message) {
@@ -135,7 +135,7 @@ impl ClusterClock {
     }
 }
 
-/// The leader's time in an append or a heartbeat; `None` for other messages, and for those of older builds.
+/// The leader's time in an append or a heartbeat; `None` for other messages, and if it has sent none.
 pub fn leaders_time(message: &Message) -> Option<u64> {
     if !is_from_leader(message) {
         return None;

@@ -148,7 +148,7 @@ impl LogView {
     }
 
     /// Followers can get all entries after this index. For earlier ones they need a snapshot, or retained entries. Those
-    /// through a failed upgrade are for readers only, because a member of release 0.3.0 would decide it again (rule E22).
+    /// through a failed upgrade are for readers only, because a log of release 0.3.0 has no decision for it (rule E22).
     pub fn sent_after(&self) -> u64 {
         self.truncated_index().max(if self.new_members_get_snapshot { self.failed_upgrade } else { 0 })
     }

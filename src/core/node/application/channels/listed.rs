@@ -66,8 +66,6 @@ impl AppChannelService<'_> {
             boot: status.boot,
             pending_proposals: status.pending_proposals,
             peers: status.peers.into_iter().map(listed_peer).collect(),
-            // Without this flag, clients of older releases do not ask for the holders of locks.
-            lists_locks: true,
             difference: status.difference,
             failed_jobs: status.failed_jobs,
             unswitched_logs: self.app_channels.reported.unswitched_logs,

@@ -101,8 +101,7 @@ impl LeaderBalancer {
         self.transferred_load.remove(&peer);
     }
 
-    /// The connection to a peer is lost. When the peer returns, it may have a different load, or run an older release
-    /// that reports none.
+    /// The connection to a peer is lost. When the peer returns, it may have a different load.
     pub fn forget_peer(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
     }

@@ -47,7 +47,7 @@ impl Dispatcher<'_> {
             return Ok(());
         }
         // Only an attempt runs the user's `upgrade`, and has an answer for the engine.
-        let UpgradeStep::Attempt { ref entry, decides_alone } = *step else {
+        let UpgradeStep::Attempt { ref entry } = *step else {
             return self.handle.state_machine.take_upgrade_step(py, *step).map(drop);
         };
         if !std::mem::take(&mut backlog.has_yielded) {
@@ -59,10 +59,7 @@ impl Dispatcher<'_> {
         }
         let index = entry.index;
         let apply_guard = self.enter_apply(Work::Upgrade(index));
-        let outcome = self
-            .handle
-            .state_machine
-            .take_upgrade_step(py, UpgradeStep::Attempt { entry: entry.clone(), decides_alone });
+        let outcome = self.handle.state_machine.take_upgrade_step(py, UpgradeStep::Attempt { entry: entry.clone() });
         drop(apply_guard);
         if self.is_postponed(py, &outcome) {
             backlog.completions.push_front(Completion::Upgrade(step));
