@@ -194,7 +194,9 @@ pub fn name_mismatch_reason(owner: &str, expected: &ServerName<'_>, presented: &
             "UniformResourceIdentifier" => Some("URI"),
             _ => None,
         };
-        if let Some(kind) = wrong_kind.filter(|_| is_same_host(text, &host)) {
+        if let Some(kind) = wrong_kind
+            && is_same_host(text, &host)
+        {
             return format!(
                 "{owner} has {host} as a {kind}, which does not match that host: issue one whose subjectAltName has \
                  {required}:{host}"

@@ -320,7 +320,8 @@ impl Tls {
             return None;
         }
         state.checked_at = Instant::now();
-        let (files, last_contents) = (Arc::clone(&self.files), state.last_contents.clone());
+        let files = Arc::clone(&self.files);
+        let last_contents = state.last_contents.clone();
         Some(move || {
             let current = files.read();
             let certificates = match &current {
