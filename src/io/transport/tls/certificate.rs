@@ -121,7 +121,7 @@ pub fn check_node(presented: Option<&CertificateDer<'_>>, address: &str) -> Resu
 pub fn validity_s(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     // Verifying at the earliest and the latest possible time reveals the dates: webpki checks them first, and reports
-    // them in its errors.
+    // them in its errors. So these are exactly the dates that a handshake enforces.
     let at = |seconds| {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::client_auth(), None, None).err()

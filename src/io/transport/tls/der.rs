@@ -1,6 +1,16 @@
 //! Reads the fields of a certificate that webpki does not expose, such as DNS names that are not valid host names.
 //!
 //! Nothing here verifies a certificate. The results only remove rights, or explain an error.
+//!
+//! No X.509 library can replace this module, because it must read every certificate that webpki accepts. Otherwise a
+//! certificate would either keep the rights that its DNS names remove, or lose those that a running member needs.
+//! webpki does not look inside the subject, and reads alternative names only as far as it needs them. The libraries
+//! parse all of it, or return nothing:
+//!
+//! - x509-cert 0.3 rejects a name that is not ASCII, a serial number with leading zeros, a `UniversalString` in the
+//!   subject, and an extension whose identifier is a UUID.
+//! - x509-parser 0.18 reads those, but rejects a malformed subject, and all alternative names if one is malformed. It
+//!   also adds about 20 crates to the build.
 
 pub(super) const INTEGER: u8 = 0x02;
 pub(super) const BIT_STRING: u8 = 0x03;

@@ -76,7 +76,7 @@ fn describe_if_role((tag, name): (u8, &[u8])) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, KeyPair, SanType};
+    use rcgen::{CertificateParams, CustomExtension, KeyPair, SanType};
 
     use super::*;
     use crate::transport::tls::certificate;
@@ -120,6 +120,20 @@ mod tests {
             for host in ["app-1", "*.kv.example.net", "10.0.0.1", "fd00::1"] {
                 assert_eq!(rights(Some(host), roles), with_host, "{roles:?} with {host}");
             }
+        }
+    }
+
+    #[test]
+    fn a_dns_role_counts_beside_names_that_x509_libraries_reject() {
+        let value = |tag, contents: &[u8]| [&[tag, u8::try_from(contents.len()).unwrap()], contents].concat();
+        let email = value(0x81, "jos\u{e9}@example.net".as_bytes());
+        let untagged_string = value(0x16, b"app-1");
+        for odd in [email, untagged_string, vec![0]] {
+            let names = value(0x30, &[value(DNS_NAME, b"aioraft:role:read-only"), odd].concat());
+            let mut params = CertificateParams::default();
+            params.custom_extensions.push(CustomExtension::from_oid_content(&[2, 5, 29, 17], names));
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            assert_eq!(certificate::rights_of(certificate.der()), Rights::READ_ONLY);
         }
     }
 
