@@ -323,9 +323,9 @@ fn unusable_files_are_named_with_the_cause() {
         "{message}"
     );
     let message = refused(TlsFiles { cert: Some(path("empty")), ..valid.clone() });
-    assert!(message.contains("cert=") && message.contains("no certificate in PEM form"), "{message}");
+    assert!(message.contains("cert=") && message.contains("it is empty"), "{message}");
     let message = refused(TlsFiles { key: Some(path("empty")), ..valid.clone() });
-    assert!(message.contains("key=") && message.contains("no private key"), "{message}");
+    assert!(message.contains("key=") && message.contains("it is empty"), "{message}");
     let message = refused(TlsFiles { key: authority.files(2).key, ..valid.clone() });
     assert!(message.contains("key=") && message.contains("not the key of the certificate"), "{message}");
     let message = refused(TlsFiles { cert: None, key: None, ..valid });

@@ -21,7 +21,7 @@ mod der;
 mod dns_roles;
 mod health;
 pub(super) mod issuer;
-pub(in crate::transport) mod pem;
+mod pem;
 pub(super) mod secure;
 pub(super) mod session;
 pub(super) mod stream;
@@ -166,13 +166,14 @@ impl TlsFiles {
     }
 
     fn certificates(&self, field: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        pem::certificates(pem).map_err(|problem| self.file_error(field, problem))
+        pem::certificates(pem).map_err(|error| self.file_error(field, error.to_string()))
     }
 
     fn chain_and_key(&self, contents: &PemContents) -> Result<Option<ChainAndKey>, TlsError> {
         let Some((cert, key)) = &contents.cert_and_key else { return Ok(None) };
         let chain = self.certificates("cert", cert)?;
-        Ok(Some((chain, pem::private_key(key).map_err(|problem| self.file_error("key", problem))?)))
+        let key = pem::private_key(key).map_err(|error| self.file_error("key", error.to_string()))?;
+        Ok(Some((chain, key)))
     }
 
     /// Explains why rustls has rejected `chain` with its key, and names the file at fault.

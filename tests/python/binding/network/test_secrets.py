@@ -30,20 +30,21 @@ from tests.support.machines import Adder
 
 READABLE: dict[str, Callable[[str], bytes]] = {
     "as it was": str.encode,
-    "no line breaks": lambda pem: pem.replace("\n", "").encode(),
-    "spaces for line breaks": lambda pem: pem.replace("\n", " ").encode(),
-    "literal \\n": lambda pem: pem.replace("\n", "\\n").encode(),
     "CRLF": lambda pem: pem.replace("\n", "\r\n").encode(),
-    "byte-order mark": lambda pem: pem.encode("utf-8-sig"),
-    "indented": lambda pem: pem.replace("\n", "\n    ").encode(),
+    "no final line break": lambda pem: pem.rstrip().encode(),
     "bag attributes": lambda pem: f"Bag Attributes\n    friendlyName: né\nKey Attributes: <None>\n{pem}".encode(),
-    "UTF-16": lambda pem: pem.encode("utf-16"),
 }
 """Changes to a PEM file after which it must still be readable."""
 
 UNREADABLE: dict[str, tuple[Callable[[str], bytes], str]] = {
+    "no line breaks": (lambda pem: pem.replace("\n", "").encode(), "shares its line"),
+    "spaces for line breaks": (lambda pem: pem.replace("\n", " ").encode(), "shares its line"),
+    "literal \\n": (lambda pem: pem.replace("\n", "\\n").encode(), "escaped"),
+    "byte-order mark": (lambda pem: pem.encode("utf-8-sig"), "byte order mark"),
+    "indented": (lambda pem: pem.replace("\n", "\n    ").encode(), "indented"),
+    "UTF-16": (lambda pem: pem.encode("utf-16"), "UTF-16"),
     "cut off": (lambda pem: pem[: len(pem) // 2].encode(), "truncated"),
-    "without its beginning": (lambda pem: pem[40:].encode(), "its beginning is missing"),
+    "without its beginning": (lambda pem: pem[40:].encode(), "is missing"),
     "without marks": (lambda pem: "".join(pem.splitlines()[1:-1]).encode(), "begins with -----BEGIN"),
     "one letter is none": (lambda pem: pem.replace("\nM", "\n*M").encode(), "not base64"),
     "encrypted": (lambda pem: private(pem, serialization.BestAvailableEncryption(b"secret")), "is encrypted"),
@@ -113,7 +114,7 @@ def options(tls: aioraft.TLS) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_files_are_read_however_they_were_pasted(
+async def test_readable_files_work_and_their_keys_do_not_leak(
     tmp_path: pathlib.Path, all_logs: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
 ) -> None:
     authority = Authority(tmp_path)
@@ -149,7 +150,7 @@ async def test_key_and_certificates_may_share_one_file(tmp_path: pathlib.Path) -
     assert own.key is not None
     one = tmp_path / "all.pem"
     parts = [pathlib.Path(file).read_text() for file in (own.cert, own.key, own.ca)]
-    one.write_text("".join(parts).replace("\n", ""))
+    one.write_text("".join(parts))
     async with node(aioraft.TLS(cert=one, key=one, ca=own.ca)) as running:
         assert await running.propose(b"1", timeout=DEADLINE) == 1
 

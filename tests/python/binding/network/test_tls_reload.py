@@ -16,7 +16,8 @@ import aioraft
 from aioraft._binding._wire._admin import AdminError
 from aioraft._core import AdminClient
 from tests.support.certificates import DAY, Authority
-from tests.support.processes import DEADLINE_S
+from tests.support.machines import Adder
+from tests.support.processes import DEADLINE_S, reserved_addresses
 from tests.support.tls_nodes import config, nodes
 from tests.support.waiting import until
 
@@ -28,12 +29,12 @@ def log_reloads(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", logger="aioraft")
 
 
-async def reload(node: aioraft.Node[Any], caplog: pytest.LogCaptureFixture) -> None:
-    """Wait until `node` has loaded its changed files. A TLS handshake makes it check them, at most once a second."""
+async def reload(node: aioraft.Node[Any], caplog: pytest.LogCaptureFixture, outcome: str = "reloaded the TLS") -> None:
+    """Wait until `node` logs `outcome` for its changed files. A handshake makes it check them, at most once a second."""
     first = len(caplog.records)
 
     def has_reloaded() -> bool:
-        reloads = [record for record in caplog.records[first:] if "reloaded the TLS" in record.message]
+        reloads = [record for record in caplog.records[first:] if outcome in record.message]
         return any(vars(record)["aioraft"]["node"] == node.id for record in reloads)
 
     port = int(node.address.rpartition(":")[2])
@@ -81,6 +82,52 @@ async def test_a_wrong_renewal_is_reported_until_it_is_corrected(
         authority.tls("node")
         await reload(node, caplog)
         await until(lambda: not trouble(node), "the warning to end")
+
+
+@pytest.mark.slow
+async def test_a_bundle_that_would_load_partly_leaves_the_old_cas_in_use(
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    cas = Rotation(tmp_path)
+    client_tls = dataclasses.replace(cas.old.tls("client"), ca=cas.new.file)
+    async with nodes({1: cas.tls(cas.new, "node")}) as (node,):
+        # rustls alone would skip the old CA, which follows the byte order mark.
+        cas.trusted.write_text(cas.trusted.read_text(), encoding="utf-8-sig")
+        await reload(node, caplog, "byte order mark")
+        assert "the old ones stay in use" in caplog.text
+        async with aioraft.connect(node.address, config=config(client_tls)) as client:
+            assert await client.propose(b"1", timeout=DEADLINE_S) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("field", ["cert", "key", "ca"])
+@pytest.mark.parametrize("is_named", [False, True])
+async def test_an_unreadable_file_is_refused_before_the_data_directory_changes(
+    tmp_path: pathlib.Path, field: str, is_named: bool
+) -> None:
+    tls = Authority(tmp_path).tls("node")
+    data_dir = tmp_path / "data"
+
+    def contents() -> dict[pathlib.Path, bytes | None]:
+        return {path: path.read_bytes() if path.is_file() else None for path in data_dir.rglob("*")}
+
+    with reserved_addresses(1) as members:
+        place: dict[str, Any] = {"id": 1, "members": members}
+        if is_named:
+            address = members[1]
+            place = {"name": "one", "seeds": [address], "bootstrap_expect": 1, "listen": address, "advertise": address}
+
+        def make_node() -> aioraft.Node[int]:
+            return aioraft.Node(**place, data_dir=data_dir, state_machine=Adder(), config=config(tls))
+
+        async with make_node() as node:
+            await node.propose(b"1", timeout=DEADLINE_S)
+        before = contents()
+        file = pathlib.Path(getattr(tls, field))
+        file.write_text(file.read_text(), encoding="utf-8-sig")
+        with pytest.raises(aioraft.ConfigError, match=f"{field}=.*{file.name}.*byte order mark"):
+            await make_node().start()
+        assert contents() == before
 
 
 async def test_a_certificate_that_peers_would_reject_is_reported_at_the_start(tmp_path: pathlib.Path) -> None:
