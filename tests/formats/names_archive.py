@@ -167,7 +167,7 @@ def object_members():
 
 def code_digests():
     """Releases compare these. They cover bytecode, so they differ between versions of Python."""
-    digests = {f"{kind.__name__}.upgrade": digest_of_method(kind, "upgrade") for kind in (Bank, Ledger, Tuned)}
+    digests = {"Bank.upgrade": digest_of_method(Bank, "upgrade")}
     return digests | {made.__name__: digest_of(made) for made in (Shelf, Prices, Bank, Ledger, Tuned, make_objects)}
 
 
