@@ -40,8 +40,8 @@ class MigrationTimeout:
         self._migrations = migrations
         self._attempt_count = attempt_count
         self._has_seen_migration |= is_migrating
-        # A slow migration is followed by its checkpoint, and by the writes that have queued behind it. A host of
-        # release 0.4.0 reports no migrations, so any backlog may be one.
+        # A slow migration is followed by its checkpoint, and by the writes that have queued behind it. A status
+        # without a state machine reports no migrations, so any backlog may be one.
         is_catching_up = _has_backlog(status) and (self._has_seen_migration or migrations is None)
 
         self._idle_s += self.poll_s

@@ -30,7 +30,7 @@ async def begin(node, call):
     return task
 
 
-@pytest.mark.parametrize("reports_migrations", [True, False], ids=["this release", "like 0.4.0"])
+@pytest.mark.parametrize("reports_migrations", [True, False], ids=["reported", "not reported"])
 async def test_all_processes_wait_for_several_slow_migrations(reports_migrations, monkeypatch):
     if not reports_migrations:
         monkeypatch.delattr(Database, "_aioraft_migration_status")
