@@ -4,7 +4,7 @@ Release c65567d6 has format 5, and a25c7c7c format 6.
 
 | module | job |
 |---|---|
-| `snapshots` | completes the snapshots of earlier releases, and keeps their tools from misreading ours |
+| `snapshots` | completes the snapshots of earlier releases |
 | `old_announcement_format` | completes the announcements of earlier releases |
 | `old_type_formats` | completes the types that earlier releases describe, and shortens query arguments for them |
 | `digests` | keeps the digests of a state comparable with those of earlier releases |
