@@ -171,13 +171,12 @@ class MachineStatus:
     """Why `/readyz` fails on this node although it has caught up: its `apply` raised an undeclared exception for an
     entry that a majority applied successfully. None otherwise."""
     sqlite_releases: dict[int, str] = dataclasses.field(default_factory=dict[int, str], hash=False)
-    """For a state in SQLite: the release on this node and on each connected member, by member ID. A member that runs
-    aioraft 0.3.0 is missing."""
+    """For a state in SQLite: the release on this node and on each connected member, by member ID."""
     snapshot_trouble: str | None = None
     """Names this node or a connected member if it lacked the disk space to copy its SQLite database for a peer or a
     backup, and says how much it needs. None again once that space is free."""
     migrations: MigrationStatus | None = None
-    """None unless the state machine is an `aioraft.sqlite.Database`, and from a node that runs aioraft 0.4.0."""
+    """None unless the state machine is an `aioraft.sqlite.Database`."""
 
     def __setstate__(self, state: list[Any]) -> None:
         """Load a pickle. One of release 0.4.0 lacks the last fields, whose default is None."""

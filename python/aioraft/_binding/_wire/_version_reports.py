@@ -12,7 +12,7 @@ from ._remote_tracebacks import encode_trailer
 EncodedReport: TypeAlias = tuple[int, int, str | None, float, int, bytes | None]
 
 STILL_FAILING: Final = 2**63 - 1
-"""A `failed_at` that is later than any call. It makes every caller raise the failure, also a client of 0.3.0."""
+"""A `failed_at` that is later than any call. It makes every caller raise the failure."""
 
 _FAILURE_BYTES_MAX: Final = 4096
 """An encoded failure is repeated in the replicas' reports, and is stored in the log."""

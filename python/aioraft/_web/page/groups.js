@@ -22,8 +22,7 @@ export class Groups {
     setInterval(() => { if (!document.hidden) this.refresh(); }, REFRESH_MS);
   }
 
-  // `counts` are the group counts in a node's status; a client and older nodes have none. Without groups there is no
-  // table.
+  // `counts` are the group counts in a node's status; a client has none. Without groups there is no table.
   show(counts, names, hasFailures) {
     const wasHidden = this.section.hidden;
     this.section.hidden = !counts?.known;

@@ -1,4 +1,4 @@
-// What the nodes report about the application's state machine. Nodes of 0.3.0 send no `machine` in their status.
+// What the nodes report about the application's state machine.
 
 import { hasEnded } from "./streams.js";
 

@@ -47,7 +47,7 @@ _SCOPES: Final[dict[object, _Scopes]] = {
     Set: _Scopes("elements", {"add": KEY, "discard": KEY, "has": KEY, "size": SIZE}, picks="pop"),
     Queue: _Scopes(
         "_leases",
-        dict.fromkeys(("attempts", "done", "give_back", "renew", "_ending_of_job", "_outcome_of_job"), KEY),
+        dict.fromkeys(("attempts", "done", "give_back", "renew", "_outcome_of_job"), KEY),
         picks="_take_as",
     ),
 }

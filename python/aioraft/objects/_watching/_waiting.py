@@ -336,14 +336,6 @@ class Changes(Generic[V]):
             return dict(self._items._under(prefix)), None
         return {key: self._items[key] for key in keys}, last_key
 
-    def after(self, index: int | None, prefix: str) -> list[Update[V]]:
-        """Return the updates after the entry `index`, or one with the whole content if some of them are no longer
-        known.
-        """
-        if (recorded := self._recorded_after(index, prefix)) is not None:
-            return [update for update, _ in recorded]
-        return [Update(self._owner.entry.index, dict(self._items._under(prefix)), frozenset(), is_whole=True)]
-
     def _recorded_after(self, index: int | None, prefix: str) -> Iterator[tuple[Update[V], int]] | None:
         self._first_seen = self._first_seen or self._owner.entry.index
         if index is None or index < self._complete_after or self._is_foreign(index):

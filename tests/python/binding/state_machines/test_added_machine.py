@@ -8,7 +8,6 @@ import pytest
 
 import aioraft
 from aioraft._binding._replica._machine_record import MachineRecord
-from aioraft._binding._replica._missing_machine_guard import MachinePresence
 from aioraft._web._report import why_not_serving
 from aioraft.sqlite import MigrationError, connect
 from aioraft.testing._world._faults import network_partition
@@ -146,23 +145,6 @@ def test_a_member_that_is_down_delays_nothing():
         for program in programs:
             assert await seconds_of(program(MEMORY.add)) < 0.2
 
-    play(3, script)
-
-
-@pytest.mark.slow
-def test_members_that_state_nothing_delay_nothing_and_cause_a_warning(monkeypatch, caplog):
-    def as_release_0_4(driver=aioraft._binding._cluster._node.DriverHandle, **arguments):
-        if arguments["machine_presence"] is MachinePresence.ABSENT:
-            arguments["machine_presence"] = MachinePresence.UNSTATED
-        return driver(**arguments)
-
-    async def script(machines):
-        programs = await half_deployed(machines, MEMORY)
-        await asyncio.sleep(2)
-        assert "node 2 runs aioraft 0.4.0 or earlier" in caplog.text
-        await programs[0](MEMORY.add)
-
-    monkeypatch.setattr("aioraft._binding._cluster._node.DriverHandle", as_release_0_4)
     play(3, script)
 
 

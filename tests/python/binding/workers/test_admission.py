@@ -100,12 +100,9 @@ async def test_a_script_on_a_copied_folder_leaves_the_live_cluster_alone(live, n
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_location", [True, False])
 @pytest.mark.asyncio
-async def test_a_worker_on_the_copy_of_a_running_member_is_told_so(live, has_location):
+async def test_a_worker_on_the_copy_of_a_running_member_is_told_so(live):
     shutil.copytree(live.folder / "3", live.folder / "copy")
-    if not has_location:  # as 0.2.0 leaves a directory
-        (live.folder / "copy" / "LOCATION").unlink()
     async with live.worker(3) as original:
         await original.ready(timeout=DEADLINE_S)
         with pytest.raises(aioraft.ConfigError, match="a node that is still running"):

@@ -1,8 +1,8 @@
 """Wakes the waiting workers when the holder of the `HostLock`, which runs the node, releases it or is killed.
 
 A thread that waited for the lock itself could not be cancelled. So the holder listens on a Unix socket, and accepts
-nothing: the system resets the waiting connections when that socket closes. Where there is no such socket, as on Windows
-or with a holder of an earlier release, the workers poll.
+nothing: the system resets the waiting connections when that socket closes. Where there is no such socket, as on
+Windows, the workers poll.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ class WorkerProfile:
     has_started: bool = False
     """Whether the node has finished its start in this worker."""
     failure: str = ""
-    """Why the node has last failed in this worker, for the errors of all workers. 0.5.0 does not publish it."""
+    """Why the node has last failed in this worker, for the errors of all workers."""
     failed_at_ns: int = 0
     """The wall time of that failure."""
 

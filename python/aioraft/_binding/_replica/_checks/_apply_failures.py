@@ -342,7 +342,7 @@ class ApplyFailures:
     ) -> str | None:
         """Update the verdict about `peer` from both histories as of the entry at `index`. Return what differs, or None.
 
-        `theirs` is None if the peer reports no history: it has no state machine, or runs an older release.
+        `theirs` is None if the peer reports no history: it has no state machine.
         """
         index = plain_index(index)
         before = self._verdicts.get(peer, Verdict())
