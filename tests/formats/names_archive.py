@@ -14,7 +14,6 @@ import dis
 import functools
 import importlib
 import inspect
-import io
 import itertools
 import json
 import pathlib
@@ -136,7 +135,7 @@ def pickled_fields():
 
 def exceptions():
     """For each exception class, what a pickle names, and what a node sends to a client. Private ones can escape too."""
-    public_paths()  # the public modules give their classes the paths of earlier releases
+    public_paths()  # the public modules give their exceptions public paths
     found = {}
     for package in "_binding", "objects", "sqlite":
         folder = pathlib.Path(aioraft.__file__).with_name(package)
@@ -218,19 +217,6 @@ def class_names(values):
 
 
 PICKLED = "config", "statement", "holders", "message", "job", "job counts", "leadership", "status", "metrics", "error"
-
-
-def names_in_pickle(data):
-    """The classes and functions that a pickle names."""
-    found = set()
-
-    class Reader(pickle.Unpickler):
-        def find_class(self, module, name):
-            found.add(f"{module}:{name}")
-            return super().find_class(module, name)
-
-    Reader(io.BytesIO(data)).load()
-    return found
 
 
 def private_members():

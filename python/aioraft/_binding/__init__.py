@@ -25,12 +25,13 @@ below it, and its `__init__.py` lists its modules.
 | `_state_machine` | defines the base class of an application's state, and checks its subclasses |
 | `_embedded_database` | defines what a node needs of an embedded database |
 | `_durations` | parses durations with a unit, in variables, files and options |
-| `_hook_detection` | tells a state machine's hooks from methods that only share their names |
+| `_hook_detection` | inspects the functions that an application provides |
 | `_input_copies` | copies the mutable input of a call that may wait |
 | `_local_faults` | decides which exceptions of `apply` are faults of the host, and so stop the node |
 | `_usage_warnings` | issues warnings at the application's line |
 | `_shortages` | recognizes a temporary lack of threads or file descriptors |
 | `_errors` | defines the public exceptions |
+| `_pickled_fields` | loads the pickles of values that have gained fields since |
 | `_system` | holds the code that differs between operating systems |
 | `_objects_layer` | loads `aioraft.objects` for a node or client that needs it |
 """

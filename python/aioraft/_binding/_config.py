@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeGuard, TypeVar, overload
 
 from ._errors import ConfigError, contains_pem, describe_type, safe_repr
+from ._pickled_fields import restore_fields
 from ._usage_warnings import warn_of_usage
 
 T = TypeVar("T")
@@ -268,6 +269,16 @@ class Config:
                     f"so the longest command would never fit: make it at least {self.max_entry_bytes}, "
                     "or lower max_entry_bytes"
                 )
+
+    def __setstate__(self, state: list[object]) -> None:
+        inserted = {
+            25: ("absence_timeout", "release_locks_on_exit", "log_bytes"),
+            28: ("max_state_bytes",),
+            29: ("join_only", "leave_on_close"),
+            31: ("log_retention", "log_retention_bytes"),
+            33: ("consistency_checks",),
+        }
+        restore_fields(self, state, inserted)
 
 
 def _check_seconds_field(

@@ -56,6 +56,7 @@ from .._errors import (
     RaftError,
     safe_repr,
 )
+from .._pickled_fields import restore_fields
 from .._runtime import runtime
 from .._runtime._cancel_scope import CancelScope
 from .._runtime._coalesced_timeouts import Timeouts
@@ -832,6 +833,9 @@ class LockHolder:
         """Describe who holds it, why, and for how long: "node 3 ('import of 2026-12-20') for 12 s"."""
         why = f" ({safe_repr(self.note)})" if self.note else ""
         return f"{self.who}{why}" + ("" if self.held_s is None else f" for {self.held_s:.3g} s")
+
+    def __setstate__(self, state: list[object]) -> None:
+        restore_fields(self, state)
 
 
 def holder_from_driver(held: tuple[str, int, int, int | None, int, str]) -> LockHolder:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
+from .._pickled_fields import restore_fields
+
 __all__ = [
     "ClientMetrics",
     "GroupMetrics",
@@ -191,6 +193,9 @@ class TaskMetrics:
     ended: int = 0
     """The `tasks=` of a web application that exited before their node stopped. They cause `/readyz` to fail."""
 
+    def __setstate__(self, state: list[object]) -> None:
+        restore_fields(self, state, {3: ("hangs", "lost")})
+
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionMetrics:
@@ -281,6 +286,14 @@ class Metrics:
     limits: dict[str, int] = dataclasses.field(default_factory=dict[str, int])
     """The number of times each limit rejected or delayed an operation; docs/reference/guarantees.md#limits lists the
     limits."""
+
+    def __setstate__(self, state: list[object]) -> None:
+        inserted = {
+            12: ("groups", "disk_bytes", "disk_free_bytes"),
+            15: ("tasks",),
+            16: ("transactions", "idempotency_keys"),
+        }
+        restore_fields(self, state, inserted)
 
 
 def from_driver(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics, counts: TransactionCounts) -> Metrics:

@@ -152,7 +152,6 @@ def of_error(error: BaseException) -> bytes:
     The outcome is the same on all nodes, and may be stored. `_remote_tracebacks` adds the frames for a client.
     """
     kind = type(error)
-    # aioraft's exceptions are sent under the module names that clients of earlier releases know.
     module = module_on_wire(kind)
     try:
         text = repr(error)

@@ -11,6 +11,8 @@ import dataclasses
 import re
 from typing import Any, Final, Literal, TypeAlias
 
+from .._pickled_fields import restore_fields
+
 Role: TypeAlias = Literal[
     "leader", "follower", "candidate", "pre-candidate", "learner", "forming", "client", "closed", "stopped"
 ]
@@ -60,6 +62,9 @@ class PeerStatus:
     the host of this client."""
     stall: str | None = None
     """Like `Status.stall`, for this peer."""
+
+    def __setstate__(self, state: list[object]) -> None:
+        restore_fields(self, state)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -178,11 +183,8 @@ class MachineStatus:
     migrations: MigrationStatus | None = None
     """None unless the state machine is an `aioraft.sqlite.Database`."""
 
-    def __setstate__(self, state: list[Any]) -> None:
-        """Load a pickle. One of release 0.4.0 lacks the last fields, whose default is None."""
-        values = iter(state)
-        for field in dataclasses.fields(self):
-            object.__setattr__(self, field.name, next(values, None))
+    def __setstate__(self, state: list[object]) -> None:
+        restore_fields(self, state)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -316,6 +318,9 @@ class Status:
         """
         in_groups = None if self.group_health is None else self.group_health.failures_tolerated
         return failures_tolerated(self.voters, self.voters_working, in_groups)
+
+    def __setstate__(self, state: list[object]) -> None:
+        restore_fields(self, state)
 
 
 def failures_tolerated(voters: int, working: int, in_groups: int | None) -> int:
