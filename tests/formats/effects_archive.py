@@ -61,7 +61,7 @@ def effects(entries, build, batch_size):
         part = entries[start : start + DIGEST_EVERY]
         for first in range(0, len(part), batch_size):
             yield from map(_describe, replica.apply_batch(part[first : first + batch_size]))
-        digests, _ = replica.digests_for_check()
+        digests, _ = replica._aioraft_digests_for_check()
         yield repr(sorted(digests.items()))
 
 

@@ -44,7 +44,7 @@ class Replicas:
 
     def target(self, name: str) -> Any:
         """Return the object `name` of the second replica, which `restart` restores."""
-        return self.machines[1].targets[name]
+        return self.machines[1]._aioraft_targets[name]
 
 
 def alone(target: Callable[[], Replicated]) -> Replicas:

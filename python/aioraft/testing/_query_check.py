@@ -245,8 +245,8 @@ def _find_query(
     name, method, _ = head[1:].decode().rsplit("/", 2)
     if not isinstance(machine, Objects):
         raise ConfigError(f"query= returned a call of the object {name!r}, but the simulation has no objects=")
-    type_id = machine.lookup.local_type_id(machine.lookup.target(name))
-    target, signature = machine.lookup.query(name, method, type_id)
+    type_id = machine._aioraft_lookup.local_type_id(machine._aioraft_lookup.target(name))
+    target, signature = machine._aioraft_lookup.query(name, method, type_id)
 
     def call() -> object:
         result = signature.function(target, *signature.read_arguments(arguments))

@@ -104,8 +104,8 @@ def attribute_texts(machine: StateMachine[Any], *, sorts_mappings: bool = True) 
     if not isinstance(machine, Objects):
         attributes = {name: value for name, value in fields_of(machine).items() if not name.startswith(_HIDDEN)}
         return {f"{type(machine).__name__}.{name}": text_of(value) for name, value in attributes.items()}
-    texts = {} if machine.own is None else attribute_texts(machine.own, sorts_mappings=sorts_mappings)
-    for name, target in machine.targets.items():
+    texts = {} if machine._aioraft_own is None else attribute_texts(machine._aioraft_own, sorts_mappings=sorts_mappings)
+    for name, target in machine._aioraft_targets.items():
         attributes = {field: getattr(target, field) for field in target._schema().fields}
         attributes |= {table: dict(rows.items()) for table, rows in tables_of(target).items()}
         attributes["save()"] = target.save()

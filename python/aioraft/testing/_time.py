@@ -195,7 +195,7 @@ class ClusterTime:
 
     async def _skip(self, group: int, seconds: float) -> None:
         machine = (await self._catch_up(group)).machine
-        dates = machine.upkeep.dates(machine._registry.registrable) if isinstance(machine, Objects) else []
+        dates = machine._aioraft_upkeep.dates(machine._registry.registrable) if isinstance(machine, Objects) else []
         await asyncio.gather(
             *(it.expire(key, datetime.datetime.fromtimestamp(date - seconds, datetime.UTC)) for it, key, date in dates)
         )

@@ -133,7 +133,7 @@ def is_declared(machine: StateMachine[Any], entry: Entry, error: BaseException) 
     if not isinstance(machine, Objects):
         return is_refusal(machine, error) or _is_declared_fault(machine, error)
     if entry.kind != OBJECT:
-        return machine.own is not None and is_declared(machine.own, entry, error)
+        return machine._aioraft_own is not None and is_declared(machine._aioraft_own, entry, error)
     method = machine._dispatcher.methods.get(split_header(entry.data)[0])
     return method is not None and is_expected_of(method.signature, error)
 

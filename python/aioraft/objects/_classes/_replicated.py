@@ -64,13 +64,13 @@ class Home(Protocol):
         ...
 
     @property
-    def log(self) -> ObjectLog | None:
+    def _aioraft_log(self) -> ObjectLog | None:
         """The log of the object's commands."""
         ...
 
     @property
-    def open_log(self) -> ObjectLog | None:
-        """The same log as `log`, but None before the node or client has started, and while a command runs."""
+    def _aioraft_open_log(self) -> ObjectLog | None:
+        """The same log as `_aioraft_log`, but None before the node or client has started, and while a command runs."""
         ...
 
     @property
@@ -84,12 +84,12 @@ class Home(Protocol):
         ...
 
     @property
-    def unfinished(self) -> set[asyncio.Task[None]]:
+    def _aioraft_unfinished(self) -> set[asyncio.Task[None]]:
         """Calls that go on after their caller was cancelled. The node or client waits for them when it closes."""
         ...
 
     @property
-    def is_frozen(self) -> bool:
+    def _aioraft_is_frozen(self) -> bool:
         """Whether the state must not change now: no command runs, and nothing is restored."""
         ...
 
@@ -104,43 +104,43 @@ class Home(Protocol):
         """
         ...
 
-    def move_alarm(self) -> None:
+    def _aioraft_move_alarm(self) -> None:
         """Reschedule the next call of `wake`. Called by `wake_at`."""
         ...
 
-    def remote_wait(self, target: Replicated) -> RemoteWait | None:
+    def _aioraft_remote_wait(self, target: Replicated) -> RemoteWait | None:
         """Return the means for one reader to wait for changes of `target`, if its state is on other nodes."""
         ...
 
-    def refusal(self, what: str) -> RaftError:
-        """Return the error for a call of `what` while `open_log` is None."""
+    def _aioraft_refusal(self, what: str) -> RaftError:
+        """Return the error for a call of `what` while `_aioraft_open_log` is None."""
         ...
 
 
 class Unattached:
     """The home of an object that belongs to no node yet."""
 
-    log = None
+    _aioraft_log = None
     route = None
     _backend = None
-    open_log = None
-    is_frozen = False
+    _aioraft_open_log = None
+    _aioraft_is_frozen = False
     _is_gate_open = True
 
     def __init__(self) -> None:
-        self.unfinished: set[asyncio.Task[None]] = set()
+        self._aioraft_unfinished: set[asyncio.Task[None]] = set()
         self._progress = Progress()
 
     def _draw_salt(self) -> str:
         return ""
 
-    def move_alarm(self) -> None:
+    def _aioraft_move_alarm(self) -> None:
         """Do nothing: `wake` is timed by the timestamps in a node's log, and this object has no node yet."""
 
-    def remote_wait(self, target: Replicated) -> None:
+    def _aioraft_remote_wait(self, target: Replicated) -> None:
         """Return None: the object's state is in this process."""
 
-    def refusal(self, what: str) -> RaftError:
+    def _aioraft_refusal(self, what: str) -> RaftError:
         error = NodeClosedError(
             f"{what}: the object belongs to no node yet: Node(..., objects={{'its name': it}}), or connect() likewise"
         )
@@ -309,11 +309,11 @@ class Replicated:
         node calls its `load` at a different entry, so a time that `load` computed from `now` would differ between
         nodes.
         """
-        if self._home.is_frozen:
+        if self._home._aioraft_is_frozen:
             raise frozen_state_error(f"the time of {type(self).__name__}.wake")
         if at != self._alarm:
             self._alarm = at
-            self._home.move_alarm()
+            self._home._aioraft_move_alarm()
 
     def wake(self) -> None:
         """Override this to change the object at the time set by `wake_at`. The rules for commands apply."""
@@ -448,9 +448,9 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
     def call(
         target: Replicated, /, *args: Any, timeout: Timeout = DEFAULT_TIMEOUT, **kwargs: Any
     ) -> Coroutine[Any, Any, Any]:
-        log = target._home.open_log
+        log = target._home._aioraft_open_log
         if log is None:
-            return raise_after_backoff(target._home.refusal(what))
+            return raise_after_backoff(target._home._aioraft_refusal(what))
         if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
             kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
         if (class_schema := target._known_schema) is not None and name in class_schema.round_trip_warnings.arguments:
@@ -495,9 +495,9 @@ def query_caller(function: Callable[..., object]) -> Callable[..., object]:
         timeout: Timeout = DEFAULT_TIMEOUT,
         **kwargs: Any,
     ) -> Coroutine[Any, Any, Any]:
-        log = target._home.open_log
+        log = target._home._aioraft_open_log
         if log is None:
-            return raise_after_backoff(target._home.refusal(what))
+            return raise_after_backoff(target._home._aioraft_refusal(what))
         if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
             kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
         direct = None if stale else DIRECT_CALLS.get()
@@ -650,7 +650,7 @@ class Attributes:
         """Return the value to store when `value` is assigned to an attribute. Raises `ConfigError` if the attribute is
         not declared, or if it belongs to the state and no command runs.
         """
-        if name in self.state and target._home.is_frozen:
+        if name in self.state and target._home._aioraft_is_frozen:
             raise frozen_state_error(f"{self._kind}.{name}")
         if name in self.tables:
             return self._as_table(target, name, value)

@@ -72,7 +72,7 @@ class Collection(Replicated, Generic[V]):
         count = 0
         cursor: int | None = 0
         await self._outdated(table, 0, 0, 0)  # a client learns from its first call how the nodes hold the object
-        while cursor is not None and (log := self._home.log) is not None:
+        while cursor is not None and (log := self._home._aioraft_log) is not None:
             type_id = log.current().type_id(self)
             if isinstance(type_id, ByFingerprint) and type_id.is_untyped:
                 raise ConfigError(f"rewrite() needs the type of the values of {self._name!r}, as in Dict[Order]")

@@ -58,7 +58,7 @@ class Deadlines(Generic[K]):
                 del times[key]
                 yield key
         finally:
-            if not self._owner._home.is_frozen:  # otherwise the node has ended between two steps
+            if not self._owner._home._aioraft_is_frozen:  # otherwise the node has ended between two steps
                 self._owner._quiet_until = times._rows.last_time(now + _SHARED_S, _SHARED_KEYS_MAX) or 0.0
                 self._schedule_wake()
 

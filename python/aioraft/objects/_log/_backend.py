@@ -92,7 +92,7 @@ class Backend(abc.ABC):
         """Let the objects call `log`."""
 
     def unfinished_calls(self) -> set[asyncio.Task[None]]:
-        return {call for target in self.objects.values() for call in target._home.unfinished}
+        return {call for target in self.objects.values() for call in target._home._aioraft_unfinished}
 
     # The steps of `Log.send`
 

@@ -41,8 +41,8 @@ class ObjectsApplier(Applier):
     def __init__(self, objects: Objects, replica: Replica) -> None:
         self._objects = objects
         self._replica = replica
-        self.own = objects.own
-        self.copies = objects.copies
+        self.own = objects._aioraft_own
+        self.copies = objects._aioraft_copies
         self.backend = self._backend = LocalBackend(replica, objects)
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> Objects:
@@ -53,11 +53,11 @@ class ObjectsApplier(Applier):
         return objects
 
     def attach(self, context: ReplicaContext) -> None:
-        self._objects.attach(context)
+        self._objects._aioraft_attach(context)
         self._backend.attach()
 
     def hide_state(self) -> None:
-        for target in self._objects.declared.values():
+        for target in self._objects._aioraft_declared.values():
             for name in target._schema().state:
                 vars(target).pop(name, None)  # `Replicated` refuses `del` for its state
             hide_state(target)
@@ -67,7 +67,7 @@ class ObjectsApplier(Applier):
         return self._objects._progress.is_partly_applied
 
     def digests_for_check(self) -> tuple[Digests, bool]:
-        return self._objects.digests_for_check()
+        return self._objects._aioraft_digests_for_check()
 
     # The verdict on this build
 
@@ -112,7 +112,7 @@ class ObjectsApplier(Applier):
         return running is not None and running.rollout.has_unaccepted_build
 
     def types_digest(self) -> int:
-        class_schemas = {name: target._schema() for name, target in self._objects.declared.items()}
+        class_schemas = {name: target._schema() for name, target in self._objects._aioraft_declared.items()}
         types = [
             (name, declaration_of(declared) or local_types_of(declared).encoded)
             for name, declared in class_schemas.items()
@@ -122,20 +122,20 @@ class ObjectsApplier(Applier):
     # Clients and operators
 
     def answer(self, question: bytes, *, has_workers: bool) -> object:
-        result = self._objects.query_object(question)
+        result = self._objects._aioraft_query_object(question)
         return result.answer(copies=3 if has_workers else 1) if type(result) is Listing else result
 
     def admits(self, commands: list[bytes]) -> bool:
-        return self._objects.admits_commands(commands)
+        return self._objects._aioraft_admits_commands(commands)
 
     async def answer_long_poll(self, question: bytes) -> bytes:
-        return await self._objects.client_waits.wait(question)
+        return await self._objects._aioraft_client_waits.wait(question)
 
     async def describe(self, collector: Collector, place: InGroup) -> None:
         found, running = collector.found, self._objects._running
         if running is None:
             return
-        for name, target in list(self._objects.targets.items()):
+        for name, target in list(self._objects._aioraft_targets.items()):
             await collector.pace()
             if running.context.driver.stopped is not None:  # it has failed, or has just moved away
                 return
@@ -160,7 +160,7 @@ def _add_builds(collector: Collector, group_kind: str | None, rollout: Rollout) 
 
 
 def _begin_test_checks(objects: Objects) -> None:
-    objects.wrap_command = find_lost_changes
+    objects._aioraft_wrap_command = find_lost_changes
 
 
 make_applier.register(Objects, ObjectsApplier)

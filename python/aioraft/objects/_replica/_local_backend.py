@@ -48,25 +48,25 @@ class LocalBackend(Backend):
         super().__init__(replica)
         self._replica = replica
         self._objects = objects
-        self.objects = objects.declared
-        self._lookup = objects.lookup
+        self.objects = objects._aioraft_declared
+        self._lookup = objects._aioraft_lookup
         self._progress = objects._progress
         self._agreed: Mapping[tuple[str, str], Method] = {}
 
     def serve(self, log: Log) -> None:
         objects = self._objects
-        objects.log = ObjectLog.of(log)
-        if objects.open_log is not None:
-            objects.open_log = objects.log
+        objects._aioraft_log = ObjectLog.of(log)
+        if objects._aioraft_open_log is not None:
+            objects._aioraft_open_log = objects._aioraft_log
 
     def attach(self) -> None:
-        """Call this after `Objects.attach`."""
-        self._agreed, self._client_queries = self._running.rollout.negotiator.agreed, self._objects.answers
+        """Call this after `Objects._aioraft_attach`."""
+        self._agreed, self._client_queries = self._running.rollout.negotiator.agreed, self._objects._aioraft_answers
 
     @property
     def _running(self) -> RunningReplica:
         if (running := self._objects._running) is None:
-            raise self._objects.refusal("a call")
+            raise self._objects._aioraft_refusal("a call")
         return running
 
     # The steps of `Log.send`
@@ -165,19 +165,19 @@ class LocalBackend(Backend):
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
         if (running := self._objects._running) is None:
-            raise self._objects.refusal(kind)
+            raise self._objects._aioraft_refusal(kind)
         return await running.rollout.operator_changes.run(kind, name)
 
     async def browse(self, asked: Browse) -> Page:
         self.route.running_driver()
         await self._replica.wait_until_readable(True, None)
-        lookup = self._objects.lookup
+        lookup = self._objects._aioraft_lookup
         return browse(lookup.target(asked.target), lookup.registered(asked.target), asked)
 
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         await self._replica.wait_until_readable(True, None)
         await self._wait_for_state(target, query, None)
-        return await self._objects.results.next(RunQuery(target._name, query, arguments, LOCAL_TYPES), seen)
+        return await self._objects._aioraft_results.next(RunQuery(target._name, query, arguments, LOCAL_TYPES), seen)
 
     def announce_watch(self, target: Replicated) -> asyncio.Future[Any] | None:
         return self._running.watches.announce(target._name)
@@ -188,8 +188,8 @@ class LocalBackend(Backend):
     # Transactions, and commands with a key or a fence
 
     def check_transactions(self) -> None:
-        if (objects := self._objects).open_log is None:
-            raise objects.refusal("a transaction")
+        if (objects := self._objects)._aioraft_open_log is None:
+            raise objects._aioraft_refusal("a transaction")
 
     def type_id(self, target: Replicated) -> TypeId:
         return self._lookup.local_type_id(self.objects[target._name])

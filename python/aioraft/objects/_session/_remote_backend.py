@@ -94,29 +94,29 @@ _reading_decoder: Final[Callable[[], Callable[[bytes], Reading | None]]] = funct
 class _SessionHome:
     """The `Home` of objects whose state is on the nodes."""
 
-    is_frozen = False
+    _aioraft_is_frozen = False
     """Always false: `hide_state` refuses every use of a field."""
     _is_gate_open = True
 
     def __init__(self, backend: RemoteBackend, session: Session) -> None:
         self._backend = backend
         self.route = session
-        self.log = ObjectLog.of(session.log)
-        self.open_log: ObjectLog | None = None
-        self.unfinished = backend.unfinished
+        self._aioraft_log = ObjectLog.of(session.log)
+        self._aioraft_open_log: ObjectLog | None = None
+        self._aioraft_unfinished = backend.unfinished
         self._progress = Progress()
 
-    def remote_wait(self, target: Replicated) -> RemoteWait:
+    def _aioraft_remote_wait(self, target: Replicated) -> RemoteWait:
         return self._backend.wait(target)
 
     def _draw_salt(self) -> str:
         """No command runs here."""
         return ""
 
-    def move_alarm(self) -> None:
+    def _aioraft_move_alarm(self) -> None:
         """Do nothing: an object's `wake` runs only on nodes."""
 
-    def refusal(self, what: str) -> RaftError:
+    def _aioraft_refusal(self, what: str) -> RaftError:
         return NodeClosedError(f"{what}: the client of this object is not connected yet: start it with `async with`")
 
 
@@ -148,11 +148,11 @@ class RemoteBackend(Backend):
         self._negotiation = Negotiation(driver)
 
     def attach(self) -> None:
-        self._home_of_given.open_log = self._home_of_found.open_log = ObjectLog.of(self._session.log)
+        self._home_of_given._aioraft_open_log = self._home_of_found._aioraft_open_log = ObjectLog.of(self._session.log)
 
     def serve(self, log: Log) -> None:
         """Let the given objects call `log`. The others stay with this session: a replica would not have their types."""
-        self._home_of_given.log = self._home_of_given.open_log = ObjectLog.of(log)
+        self._home_of_given._aioraft_log = self._home_of_given._aioraft_open_log = ObjectLog.of(log)
 
     # Its objects
 

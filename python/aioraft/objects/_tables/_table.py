@@ -42,7 +42,7 @@ replicas has found a difference."""
 class _Unfrozen:
     """The owner (`Home` in `_replicated`) of a table that belongs to no node yet. Such a table may be changed."""
 
-    is_frozen = False
+    _aioraft_is_frozen = False
 
 
 _UNFROZEN: Final = _Unfrozen()
@@ -114,9 +114,9 @@ class Table(MutableMapping[K, V]):
         if data is None:
             raise KeyError(key)
         value = self._read(data)
-        if self._deriver is not None and not self._home.is_frozen:
+        if self._deriver is not None and not self._home._aioraft_is_frozen:
             self._deriver.origin(self._home._progress.entry, value, data)
-        if self._originals is not None and not self._home.is_frozen:
+        if self._originals is not None and not self._home._aioraft_is_frozen:
             self._originals.on_read(self._home._progress.entry, key)
         return value
 
@@ -124,7 +124,7 @@ class Table(MutableMapping[K, V]):
         if type(key) is not str and type(key) is not int:
             raise TypeError(f"a key of a Table is a str or an int, not {type(key).__name__}")
         data = self._encode(value) if self._has_floats and type(value) is not float else self._write(value)
-        if self._home.is_frozen:
+        if self._home._aioraft_is_frozen:
             raise frozen_state_error("a Table")
         if self._deriver is not None:
             data = self._deriver.derive(
@@ -141,7 +141,7 @@ class Table(MutableMapping[K, V]):
             self._record("add" if is_new else "put", key, before)
 
     def __delitem__(self, key: K) -> None:
-        if self._home.is_frozen and key in self:
+        if self._home._aioraft_is_frozen and key in self:
             raise frozen_state_error("a Table")
         if self._utc_digest is not None:
             self._utc_digest.put(self._rows, key, None)
@@ -210,7 +210,7 @@ class Table(MutableMapping[K, V]):
 
     def _rows_to_change(self, how: How, key: object) -> Rows:
         """Return the rows, for a change that adds or removes keys."""
-        if self._home.is_frozen:
+        if self._home._aioraft_is_frozen:
             raise frozen_state_error("a Table")
         if self._record is not None:
             self._record(how, key, None if key is None else self._rows.get(key))
@@ -286,7 +286,7 @@ class Table(MutableMapping[K, V]):
         return self._home is _UNFROZEN
 
     def _attach(self, home: Any, hint: Any, *, is_own: bool = False) -> None:
-        """Attach the table to `home`, with values of the type `hint`. It refuses changes while `home.is_frozen`.
+        """Attach the table to `home`, with values of the type `hint`. It refuses changes while that is frozen.
 
         `is_own`: a class of the application declares it.
         """

@@ -97,8 +97,8 @@ class Feed(Generic[V]):
     def begin(self, inbox: Inbox[V]) -> None:
         """Let an inbox without a position begin now. It is woken when it has one, or an error."""
         home = self._topic._home
-        if (log := home.open_log) is None:
-            raise home.refusal("Topic.subscribe")
+        if (log := home._aioraft_open_log) is None:
+            raise home._aioraft_refusal("Topic.subscribe")
         _ = log.base.driver().stopped, asyncio.get_running_loop()  # these raise outside of the node's event loop
         inbox.start = start = SubscriptionStart[str].now(log.base, self._topic._name, self._topic, _read_position)
 
@@ -214,7 +214,7 @@ class Feed(Generic[V]):
         """Return the added and the removed patterns, as many as fit into a request."""
         added: dict[str, _Channel[V]] = {}
         removed = list[str]()
-        log = self._topic._home.log
+        log = self._topic._home._aioraft_log
         budget_bytes = 1 if log is None else min(log.config.max_entry_bytes // 4, _INBOX_BYTES)
         while self._changed and budget_bytes > 0:
             pattern, _ = self._changed.popitem()

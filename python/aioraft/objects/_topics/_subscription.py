@@ -60,7 +60,7 @@ class Subscription(AsyncIterator[Message[V]]):
             try:
                 await self._change()
             except NodeClosedError:
-                if self._topic._home.open_log is None:
+                if self._topic._home._aioraft_open_log is None:
                     raise
                 await self.aclose()
         message = self._taken.pop()

@@ -68,7 +68,7 @@ class DirectCalls:
         if command in ready_made_methods(target.__class__):
             advice = f"write t.on(...).{command}(...), and pass `t` to helpers"
         self.warn(
-            target._home.log,
+            target._home._aioraft_log,
             f"{type(target).__name__}.{command} is called for {target._name!r} without t.on inside a transaction. It "
             f"takes effect in each run of the function, even if the transaction fails: {advice}",
         )
@@ -82,7 +82,7 @@ class DirectCalls:
         target, command, args, kwargs = call
         signature = next(iter(target._schema().commands[command].values()))
         write = _Write(target, command, subject_of(signature, args, kwargs))
-        in_log = self._running_in(target._home.log)
+        in_log = self._running_in(target._home._aioraft_log)
         reads = [read for calls in in_log for read in calls.attempt.reads_so_far()]
         if _changed_by(write, reads) or any(_changed_by(write, calls._invalidated) for calls in running):
             raise ReentrantCallError(
@@ -108,7 +108,9 @@ class DirectCalls:
         """
         group = self.attempt.log.id.group
         reads = self.attempt.reads.subjects
-        in_group = [write for write in self.writes if (log := write.target._home.log) and log.id.group == group]
+        in_group = [
+            write for write in self.writes if (log := write.target._home._aioraft_log) and log.id.group == group
+        ]
         return self._invalidated + [read for write in in_group for read in _changed_by(write, reads.items())]
 
     # Reads

@@ -310,7 +310,7 @@ class Run:
         A `UsageWarning` has named the line before. The log says that it has now done harm.
         """
         for target, command, _ in self._direct.writes:
-            if target._home.log is self._log and (target._name, command) not in self._log.repeated_writes:
+            if target._home._aioraft_log is self._log and (target._name, command) not in self._log.repeated_writes:
                 self._log.repeated_writes.add((target._name, command))
                 _log.warning(
                     "a transaction is being retried, and its write without t.on is not rolled back: %s.%s",

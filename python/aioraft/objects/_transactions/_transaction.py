@@ -56,7 +56,7 @@ class Transaction:
     def _check_target(self, target: object) -> None:
         if not isinstance(target, Replicated):
             raise ConfigError(f"on({describe_type(target)}): it takes a replicated object, such as a Dict")
-        if (log := target._home.log) is None or log.id != self._attempt.log.id:
+        if (log := target._home._aioraft_log) is None or log.id != self._attempt.log.id:
             raise ConfigError(
                 f"the {type(target).__name__} {target._name!r} is not an object of the group, node or client that "
                 "runs this transaction: a transaction stays within one group, so put objects that change together "

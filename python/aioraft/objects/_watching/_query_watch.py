@@ -55,7 +55,7 @@ async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: A
     timeout = check_timeout(timeout)
     watch = _QueryWatch[Any](query, args, kwargs, None)
     target, name = split_query(query, Replicated)
-    if (direct := DIRECT_CALLS.get()) is not None and (log := target._home.log) is not None:
+    if (direct := DIRECT_CALLS.get()) is not None and (log := target._home._aioraft_log) is not None:
         read = direct.before_query(log, target, name)
         if read != log.query and (result := await read((target, name, args, kwargs), DEFAULT_TIMEOUT, False)):
             return result  # otherwise the awaited change makes a transaction run again that overwrites it (rule X7)
@@ -94,7 +94,7 @@ class _QueryWatch(AsyncIterator[R]):
         try:
             return await self.read()
         except NodeClosedError:
-            if self._owner._home.open_log is None:
+            if self._owner._home._aioraft_open_log is None:
                 raise
             raise StopAsyncIteration from None
 
@@ -107,6 +107,6 @@ class _QueryWatch(AsyncIterator[R]):
 
     def _read_from(self, owner: Replicated) -> Awaitable[bytes]:
         home = owner._home
-        if home.open_log is None or home._backend is None:
-            raise home.refusal(self._signature.what)
+        if home._aioraft_open_log is None or home._backend is None:
+            raise home._aioraft_refusal(self._signature.what)
         return home._backend.next_result(owner, self._query, self._arguments, self._seen)

@@ -42,8 +42,8 @@ class Waiters:
         Raises `NodeClosedError` or `FatalError` when the node stops.
         """
         home = self._owner._home
-        if home.open_log is None or home._backend is None:
-            raise home.refusal("Waiters.wait")
+        if home._aioraft_open_log is None or home._backend is None:
+            raise home._aioraft_refusal("Waiters.wait")
         future = home._backend.future()
         self.waiting[future] = None
         try:
@@ -100,7 +100,7 @@ Awaited = TypeVar("Awaited", bound="Replicated")
 
 def current(owner: Awaited) -> Awaited:
     """Return the object at which to wait for changes of `owner`: another one once its replica of a group has moved."""
-    log = owner._home.log
+    log = owner._home._aioraft_log
     route = owner._home.route
     if log is None or route is None or not log.base.can_move or (route.is_remote and route.is_open):
         return owner
@@ -109,7 +109,7 @@ def current(owner: Awaited) -> Awaited:
 
 def wait_at(owner: Awaited, wait: Callable[[Awaited], Awaitable[T]]) -> Awaitable[T]:
     """Run `wait` on the `current` object, through `Log.wait`, which follows a replica that moves."""
-    log = owner._home.log
+    log = owner._home._aioraft_log
     return wait(owner) if log is None else log.base.wait(lambda: wait(current(owner)))
 
 
@@ -277,7 +277,7 @@ class Changes(Generic[V]):
     def _driver(self) -> DriverHandle | None:
         """The node's driver; None until the node has started."""
         home = self._owner._home
-        return None if home.route is None or home.open_log is None else home.route.driver
+        return None if home.route is None or home._aioraft_open_log is None else home.route.driver
 
     async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
         """Wait for an update, and return the result of `step`. Meanwhile `cursor` advances past other keys."""

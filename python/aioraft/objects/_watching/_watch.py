@@ -73,13 +73,13 @@ class _Source(Generic[V]):
     def _follow(self, owner: Any) -> None:
         self.owner = owner
         self._home: object = owner._home
-        self._changes: Changes[V] | RemoteWait = owner._home.remote_wait(owner) or owner._changes
+        self._changes: Changes[V] | RemoteWait = owner._home._aioraft_remote_wait(owner) or owner._changes
         if isinstance(self._changes, Changes):  # a client's node begins to record at the first read
             self._changes.watch()
 
     @property
     def is_node_unstarted(self) -> bool:
-        return isinstance(self._changes, Changes) and self.owner._home.open_log is None
+        return isinstance(self._changes, Changes) and self.owner._home._aioraft_open_log is None
 
     async def read(self) -> _Step[V]:
         """Wait for the next updates. If that is cancelled, the next call resumes where it has stopped."""

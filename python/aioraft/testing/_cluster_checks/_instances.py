@@ -103,7 +103,7 @@ class Instance:
         """Run a query, and return its frozen answer or exception."""
         if question.target is None or not isinstance(self.machine, Objects):
             return self._outcome(lambda: self.machine.query(question.data))
-        target = self.machine.declared[question.target]
+        target = self.machine._aioraft_declared[question.target]
         signature = target._schema().queries[question.method]
         return self._outcome(lambda: signature.function(target, *signature.decode(question.data)))
 

@@ -32,7 +32,7 @@ def record(replica: Replica, on_use: Callable[[], None]) -> History:
         _wrap(machine, "_apply_step", _apply_to_objects, history, machine)
         _wrap(machine, "_apply_other", _apply_beside_objects, history)
         _wrap(machine, "query", _query, history)
-        _wrap(machine, "query_object", _query_from_client, history, machine)
+        _wrap(machine, "_aioraft_query_object", _query_from_client, history, machine)
         _wrap(replica.backend, "query", _query_object, history)
     elif isinstance(replica.applier, DatabaseApplier):
         _wrap(replica.applier, "_apply_step", _apply_batch, history)
@@ -132,6 +132,6 @@ def _query_from_client(history: History, objects: Objects, query: Callable[[byte
     __tracebackhide__ = True
     with contextlib.suppress(Exception):  # the query itself reports a wrong request
         request = decode_object_query(data)
-        if isinstance(request, RunQuery) and is_custom(objects.declared[request.target]):
+        if isinstance(request, RunQuery) and is_custom(objects._aioraft_declared[request.target]):
             history.add_question(Question(request.arguments, request.target, request.query))
     return query(data)

@@ -39,12 +39,12 @@ def custom_objects(machine: StateMachine[Any]) -> dict[str, Replicated]:
     """Return the replicated objects whose classes the application defines, by name."""
     if not isinstance(machine, Objects):
         return {}
-    return {name: target for name, target in machine.declared.items() if is_custom(target)}
+    return {name: target for name, target in machine._aioraft_declared.items() if is_custom(target)}
 
 
 def application_machine(machine: StateMachine[Any]) -> StateMachine[Any] | None:
     """Return the application's state machine, which may run beside objects; None if there are only objects."""
-    return machine.own if isinstance(machine, Objects) else machine
+    return machine._aioraft_own if isinstance(machine, Objects) else machine
 
 
 def classes_of(machine: StateMachine[Any]) -> tuple[type, ...]:

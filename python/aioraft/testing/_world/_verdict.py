@@ -66,7 +66,7 @@ async def wait_for_jobs(machines: Sequence[Machine], lease_s: float) -> None:
 
 
 def _has_begun_jobs(replica: Replica) -> bool:
-    targets = replica.machine.targets.values() if isinstance(replica.machine, Objects) else ()
+    targets = replica.machine._aioraft_targets.values() if isinstance(replica.machine, Objects) else ()
     return any(isinstance(it, QueueState) and (it._leases or it._returns) for it in targets)
 
 
@@ -177,4 +177,4 @@ def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
 
 def _digests(replica: Replica) -> Digests:
     state = replica.machine
-    return state.digests_for_check()[0] if isinstance(state, Objects) else digests_of(state, None)
+    return state._aioraft_digests_for_check()[0] if isinstance(state, Objects) else digests_of(state, None)

@@ -314,7 +314,7 @@ async def test_equal_copies_are_never_reported_as_different(
                 await node.snapshot()
                 await cluster.restart(node.id)
         machines = [node._state_machine for node in cluster.nodes]
-        assert all(isinstance(machine, Objects) and machine.copies._digests_by_index for machine in machines)
+        assert all(isinstance(machine, Objects) and machine._aioraft_copies._digests_by_index for machine in machines)
         assert [node.status().difference for node in cluster.nodes] == [None] * 3
     assert not [record for record in caplog.records if record.name == "aioraft.copies"]
 

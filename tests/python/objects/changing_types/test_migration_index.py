@@ -23,7 +23,7 @@ def holding(kind):
 
 
 def tills(cluster):
-    return [node.state_machine.targets["till"] for node in cluster.nodes]
+    return [node.state_machine._aioraft_targets["till"] for node in cluster.nodes]
 
 
 @contextlib.asynccontextmanager
@@ -80,7 +80,7 @@ async def test_a_node_shows_its_doubt_and_asks_until_it_knows(tmp_path, monkeypa
         return [node.status().difference for node in cluster.nodes]
 
     async with half_upgraded(tmp_path) as cluster:
-        copies = [node.state_machine.copies for node in cluster.nodes[:2]]
+        copies = [node.state_machine._aioraft_copies for node in cluster.nodes[:2]]
         await until(
             lambda: all(it._migration_check and not it.is_in_doubt for it in copies), "the first nodes have asked"
         )

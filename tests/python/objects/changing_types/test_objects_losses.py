@@ -28,14 +28,14 @@ def side_by_side(*hints, first_is_former=False):
         note["types"]["it"] = encoder()({"generation": 0, "version": 1, "shapes": types["shapes"][:3]})
         notes[0] = encoder()(note)
     for number, machine in enumerate(machines, 1):
-        machine.copies.node = number
+        machine._aioraft_copies.node = number
         for index, note in enumerate(notes, 1):
             machine.apply(aioraft.Entry(index, 1, note, kind=TIME))
     return machines
 
 
 def put_of(machine):
-    return machine._methods.newest_first(machine.targets["it"], "put")[0]
+    return machine._methods.newest_first(machine._aioraft_targets["it"], "put")[0]
 
 
 def loss(machine, value):
@@ -117,4 +117,4 @@ def test_a_replica_that_was_passed_over_stops_rather_than_drop_a_field(source):
     put(3, Paid("a", 1))
     with pytest.raises((ObjectsMismatch, aioraft.ConfigError), match=r"no field Item\.paid"):
         put(4, Paid("a", 2, True))
-    assert old.targets["it"]._items["a"] == Item("a", 1)
+    assert old._aioraft_targets["it"]._items["a"] == Item("a", 1)

@@ -152,7 +152,7 @@ def test_a_wake_that_changes_does_so_at_the_same_entry_everywhere() -> None:
     def tick() -> list[int]:
         replicas.apply(Ticking.tick.encode("it"))
         replicas.pass_time(1)
-        return [machine.targets["it"].total for machine in replicas.machines]
+        return [machine._aioraft_targets["it"].total for machine in replicas.machines]
 
     assert tick() == [1, 1]
     # Upgrade the first replica, which still runs `Ticking`.

@@ -93,7 +93,7 @@ def test_blocking_methods_are_plain_functions(tmp_path):
 async def test_a_hook_runs_before_each_command_of_its_object():
     async with aioraft.testing.Cluster(1, objects={"a": Dict[int](), "b": Dict[int]()}) as cluster:
         node, hook = cluster.nodes[0], mock.Mock()
-        node.state_machine.before_commands(node.objects["a"], hook)
+        node.state_machine._aioraft_before_commands(node.objects["a"], hook)
         for name in "aab":
             await node.objects[name].put("key", 1)
         assert hook.call_count == 2

@@ -95,7 +95,7 @@ def test_what_a_caller_does_with_a_result_changes_no_state() -> None:
     replicas = alone(Store)
     result = replicas.apply(Store.add.encode("it", Item("bolt", [])))
     result.places.append(Place(1, "a"))
-    assert replicas.machines[0].targets["it"].by_name["bolt"].places == []
+    assert replicas.machines[0]._aioraft_targets["it"].by_name["bolt"].places == []
 
 
 @pytest.mark.slow
@@ -387,7 +387,7 @@ def test_a_snapshot_from_before_there_were_objects_restores_the_state_machine() 
     for data, restored in ((b"123", [b"123"]), (iter([b"1", b"23"]), [b"1", b"23"])):
         machine = Objects({"it": Store()}, Whole())
         machine.restore(data)
-        own: Any = machine.own
+        own: Any = machine._aioraft_own
         assert own.total == restored
 
 
@@ -430,7 +430,7 @@ def test_a_dict_field_can_be_restored_as_a_table_but_not_as_a_list() -> None:
     chunks = snapshot(replicas.machines[0])
     large, renamed = Objects({"it": LargeStock()}), Objects({"it": RenamedStock()})
     large.restore(iter(chunks))
-    target: Any = large.targets["it"]
+    target: Any = large._aioraft_targets["it"]
     assert dict(target.items) == {"0": 0, "1": 1, "2": 2}
     with pytest.raises(aioraft.ConfigError, match=r"RenamedStock\.items was dict\[str, int\] and is list\[str\] now"):
         renamed.restore(iter(chunks))
@@ -451,7 +451,7 @@ def test_an_unused_object_is_in_no_snapshot() -> None:
     older = Objects({"it": Store()})
     older.restore(iter(snapshot(used.machines[0])))
     used.apply(Careless.spoil.encode("new"))
-    used.machines[0].targets["new"].value = 4
+    used.machines[0]._aioraft_targets["new"].value = 4
     with pytest.raises(aioraft.ConfigError, match="holds the object 'new', which this node was not given"):
         older.restore(iter(snapshot(used.machines[0])))
 

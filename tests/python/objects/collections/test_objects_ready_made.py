@@ -104,7 +104,7 @@ def test_update_pop_and_clear_of_a_set() -> None:
     assert [replicas.apply(Set[int].pop.encode("it")) for _ in range(4)] == [4, 1, 3, None]
     replicas.apply(Set[int].update.encode("it", [5]))
     replicas.apply(Set[int].clear.encode("it"))
-    assert [list(machine.targets["it"].elements) for machine in replicas.machines] == [[], []]
+    assert [list(machine._aioraft_targets["it"].elements) for machine in replicas.machines] == [[], []]
     assert b"".join(reading).count(b"rows") == 1
 
 
@@ -396,7 +396,7 @@ async def test_a_cancelled_wait_of_a_watch_loses_nothing(cluster: Cluster[Any]) 
 def test_a_watch_that_is_too_far_behind_gets_the_whole_state(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_waiting, "_KEPT", 3)
     replicas = alone(Dict[int])
-    replicas.machines[1].targets["it"].watch()
+    replicas.machines[1]._aioraft_targets["it"].watch()
     for n in range(5):
         replicas.apply(Dict[int].put.encode("it", "a", n))
     changes = replicas.target("it")._changes

@@ -438,9 +438,9 @@ async def test_a_declined_batch_keeps_no_memory_reserved(monkeypatch: pytest.Mon
         budget = objects.route.budget
         put = bytes(Dict[Any].put.encode("dict", "a", 1))
         valid = [put, entry_of(Guarded(put, None))]
-        assert not objects.admits_commands([*valid, b""])
+        assert not objects._aioraft_admits_commands([*valid, b""])
         assert budget.taken_bytes == budget.ended_bytes
-        assert objects.admits_commands(valid)
+        assert objects._aioraft_admits_commands(valid)
         assert budget.taken_bytes > budget.ended_bytes
 
 
@@ -475,7 +475,7 @@ async def test_a_host_keeps_nothing_of_the_commands_that_it_refuses():
     async with Cluster(1, make, config=dataclasses.replace(TEST_CONFIG, max_state_bytes=MOST)) as cluster:
         keys = Dict[Any].on(cluster.nodes[0], "dict")
         await keys.put("key", 0)
-        command = keys._home.lookup.newest_first(keys, "put")[0].encode(("key", "v" * MIB), {})
-        answers = (keys._home.admits_commands([command]) for _ in range(10))
+        command = keys._home._aioraft_lookup.newest_first(keys, "put")[0].encode(("key", "v" * MIB), {})
+        answers = (keys._home._aioraft_admits_commands([command]) for _ in range(10))
         assert kept_bytes(lambda: any(answers)) < MIB
-        assert not keys._home.admits_commands([command])
+        assert not keys._home._aioraft_admits_commands([command])

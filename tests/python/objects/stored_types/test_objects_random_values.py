@@ -127,7 +127,7 @@ def test_a_random_value_comes_back_as_it_was_put(seed):
     replicas = alone(kind)
     replicas.apply(kind.update.encode("it", values))
     replicas.restart()
-    assert len({machine.targets["it"]._items._digest() for machine in replicas.machines}) == 1
+    assert len({machine._aioraft_targets["it"]._items._digest() for machine in replicas.machines}) == 1
     assert exactly({key: replicas.apply(kind.pop.encode("it", key)) for key in values}) == expected
     assert replicas.target("it")._items._digest() == (0, 0)
     assert exactly(checked_decoder(dict[str, hint])(writer(dict[str, hint])(values))) == expected

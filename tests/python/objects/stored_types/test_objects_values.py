@@ -37,7 +37,7 @@ def stored(hint, value, later=None):
     replicas, restored = alone(Dict[hint]), Objects({"it": Dict[later or hint]()})
     replicas.apply(Dict[hint].put.encode("it", "a", value))
     restored.restore(iter(snapshot(replicas.machines[0])))
-    return restored.targets["it"]._items["a"]
+    return restored._aioraft_targets["it"]._items["a"]
 
 
 class Payment(pydantic.BaseModel):
@@ -255,7 +255,7 @@ async def test_a_transaction_reads_its_changes_of_a_list_with_offsets(tmp_path):
 
 
 def digests(machine):
-    return ObjectDigests(machine.targets, None).for_comparison({"it": {"parcel": b""}})
+    return ObjectDigests(machine._aioraft_targets, None).for_comparison({"it": {"parcel": b""}})
 
 
 @pytest.mark.parametrize("kind", [List[datetime.datetime], Map[datetime.datetime, datetime.datetime]])

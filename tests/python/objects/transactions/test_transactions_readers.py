@@ -166,7 +166,7 @@ async def test_a_step_is_run_for_few_reads_and_a_lost_draft_is_made_again(place,
             await t.on(it.own.seats).put((0, "a"), (await t.on(it.own.seats).get((0, "a")) or 0) + 1)
             assert await t.on(it.own.steps).append(n) == n + 1
             for node in it.cluster.nodes if n == 50 else ():
-                node.objects["steps"]._home.answers.reader._undo_log._past_states.clear()
+                node.objects["steps"]._home._aioraft_answers.reader._undo_log._past_states.clear()
 
     async with shops(place) as it:
         await it.own.calls.transact(change)

@@ -47,7 +47,7 @@ def make() -> Objects:
 
 def watchers(room: Room) -> int:
     home: Any = room._home
-    return sum(result.watchers for it in home.results.watched.values() for result in it.results.values())
+    return sum(result.watchers for it in home._aioraft_results.watched.values() for result in it.results.values())
 
 
 @pytest.mark.parametrize("place", ["node", "client", "group of a node", "group of a client"])

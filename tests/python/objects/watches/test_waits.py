@@ -97,7 +97,7 @@ async def test_a_write_runs_only_the_queries_of_its_key(monkeypatch, is_client, 
             assert await waits[7]
             assert len(visited) == 1
         own = kind.on(cluster.nodes[0], "it")
-        await until(lambda: not own._home.results.watched, "the waits end")
+        await until(lambda: not own._home._aioraft_results.watched, "the waits end")
         assert not any(getattr(own, table)._record for table in own._schema().tables)
 
 
@@ -131,7 +131,7 @@ async def test_a_wait_for_a_key_sees_every_way_in_which_it_changes(kind):
             (lambda: keys.delete_prefix(""), None),
         ):
             result = asyncio.ensure_future(anext(results))
-            await until(lambda: keys_of(follower)._home.results.watched, "it waits")
+            await until(lambda: keys_of(follower)._home._aioraft_results.watched, "it waits")
             await change()
             assert await asyncio.wait_for(result, 60) == expected
 
@@ -147,7 +147,7 @@ async def test_a_replaced_query_may_read_other_keys():
         target = WithDefault.on(cluster.nodes[0], "it")
         await target.put("other", 1)
         async with beside(wait_until(target.get, "a", timeout=60)) as [wait]:
-            await until(lambda: target._home.results.watched, "it waits")
+            await until(lambda: target._home._aioraft_results.watched, "it waits")
             await target.put("default", 3)
             assert await wait == 3
 
