@@ -379,7 +379,7 @@ def test_a_state_machine_beside_objects_gets_its_own_snapshot(machine: type[Chun
     chunks = list(taken() if callable(taken) else taken)
     replicas.machines[1].restore(iter(chunks))
     assert replicas.target("it").count == 1
-    own: Any = replicas.machines[1].own
+    own: Any = replicas.machines[1]._aioraft_own
     assert own.total == restored
 
 

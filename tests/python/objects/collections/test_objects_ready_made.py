@@ -399,16 +399,19 @@ def test_a_watch_that_is_too_far_behind_gets_the_whole_state(monkeypatch: pytest
     replicas.machines[1]._aioraft_targets["it"].watch()
     for n in range(5):
         replicas.apply(Dict[int].put.encode("it", "a", n))
-    changes = replicas.target("it")._changes
-    assert [update.is_whole for update in changes.after(2, "")] == [False] * 3
-    assert [(update.is_whole, update.index, update.items) for update in changes.after(1, "")] == [(True, 5, {"a": 4})]
+
+    def updates_after(index: int) -> list[_waiting.Update[int]]:
+        updates: list[_waiting.Update[int]] = replicas.target("it")._changes.step(_waiting.Cursor("", index))[0]
+        return updates
+
+    assert [update.is_whole for update in updates_after(2)] == [False] * 3
+    assert [(update.is_whole, update.index, update.items) for update in updates_after(1)] == [(True, 5, {"a": 4})]
     monkeypatch.setattr(_waiting, "_KEPT_BYTES", 100)
     replicas.apply(Dict[int].put.encode("it", "a" * 90, 6))  # so large that no earlier change is kept
-    assert [update.is_whole for update in changes.after(4, "")] == [True]
+    assert [update.is_whole for update in updates_after(4)] == [True]
     replicas.restart()
-    changes = replicas.target("it")._changes
-    assert [update.is_whole for update in changes.after(4, "")] == [True]
-    assert changes.after(6, "") == []
+    assert [update.is_whole for update in updates_after(4)] == [True]
+    assert updates_after(6) == []
 
 
 # Queue
