@@ -119,7 +119,7 @@ class CallFaults:
         """Decide whether to inject `fault` at this call. If so, count it and add it to the trace."""
         if fault.kind not in self._kinds or self._now_s() >= self._end_s:
             return False
-        if (job := HELD_JOB.get()) is not None and job.terms is not None and job.terms.attempt > 1:
+        if (job := HELD_JOB.get()) is not None and job.terms.attempt > 1:
             return False  # a sound job would use up its attempts
         if fault.kind == _DEATH_BEFORE.kind and any(it.process is call.process for it in self._waiting):
             return False  # the application would never meet that call's error
