@@ -11,6 +11,7 @@ below it, and its `__init__.py` lists its modules.
 | folder or module | what it does |
 |---|---|
 | `_cluster` | starts and closes nodes, clients, groups and workers, and finds their members |
+| `_objects_layer` | loads `aioraft.objects` for a node or client that needs it |
 | `_replica` | runs this node's replica of a log: the local route to that log |
 | `_session` | reaches a log through a session on another node: the remote route |
 | `_coordination` | provides locks, elections, timers and shards |
@@ -33,5 +34,4 @@ below it, and its `__init__.py` lists its modules.
 | `_errors` | defines the public exceptions |
 | `_pickled_fields` | loads the pickles of values that have gained fields since |
 | `_system` | holds the code that differs between operating systems |
-| `_objects_layer` | loads `aioraft.objects` for a node or client that needs it |
 """

@@ -17,6 +17,7 @@
 | `_restored_directory` | checks the first start of a directory that was restored from a backup |
 | `_copied_directory_guard` | detects a data directory that was copied or moved |
 | `_missing_state_machine_check` | refuses to start a node that lacks its directory's state machine |
+| `_rollback_snapshots` | takes the snapshots of a node whose added state machine can still be rolled back |
 | `_replaced_database_check` | refuses to start another state machine on the log of a `Database` |
 | `_state_machine_folder` | creates and locks the folder for a state machine's database |
 | `_inherited_databases` | finds SQLite files that a forked child must not open again |

@@ -26,7 +26,7 @@ from .._wire._version_reports import VersionReport
 from .._wire._watched_result import Answer
 from ._claims import Claims, Leftovers, LockCounts
 from ._fences import LogId
-from ._object_request_hooks import Backend
+from ._object_request_hooks import AnyBackend
 from ._version_gate import VersionGate
 
 
@@ -57,7 +57,7 @@ class Route(abc.ABC):
         """The seconds without contact after which a session expires, with its locks. A replica never does."""
         self.held: Claims | None = None
         """The locks that are held or awaited through this route. Created at the first use."""
-        self.backend: Backend | None = None
+        self.backend: AnyBackend | None = None
         """None if only a state machine and locks use this route."""
 
     # The driver
@@ -150,7 +150,7 @@ class Route(abc.ABC):
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
         """Return whether this version of the state machine is in effect, or else what prevents the upgrade."""
 
-    def required_backend(self) -> Backend:
+    def required_backend(self) -> AnyBackend:
         """Return the back end of the replicated objects. Raises `ConfigError` if there are none."""
         if self.backend is None:
             raise self.no_backend_error()

@@ -17,7 +17,6 @@ The *driver* is the Rust side of a replica (`DriverHandle`). It runs Raft, and c
 | `_scheduled_commands` | proposes the state machine's scheduled commands when they are due |
 | `_machine_record` | stores whether a data directory belongs to a state machine |
 | `_first_use` | keeps a newly added state machine out of the data directory until its first command |
-| `_rollback_snapshots` | takes the snapshots of a node whose only state is such a state machine |
 | `_missing_machine_guard` | stops a node that lacks the state machine that its peers have |
 | `_state_machine_health` | collects what the status shows about the state machines of a node |
 | `_watched_queries` | runs watched queries again when the state changes, and wakes their watchers |

@@ -70,6 +70,15 @@ ObjectRequest: TypeAlias = Call | Compound
 """What the objects pass to `Log.send`."""
 
 
+@dataclasses.dataclass(slots=True)
+class ObjectProposal(Proposal):
+    """A `Proposal` of an `ObjectRequest`. It narrows two fields, which are never assigned again."""
+
+    request: ObjectRequest  # pyright: ignore[reportIncompatibleVariableOverride]
+    method: Method | None = None  # pyright: ignore[reportIncompatibleVariableOverride]
+    """For a single command, the version in which it was encoded. That version decodes the result."""
+
+
 class ReplicaReader(Protocol):
     """The methods with which a replica answers the reads of clients."""
 
@@ -101,11 +110,11 @@ class Backend(abc.ABC):
         return request if isinstance(request, Compound) else pin_arguments(request)
 
     @abc.abstractmethod
-    def encode(self, request: ObjectRequest) -> Proposal | None:
+    def encode(self, request: ObjectRequest) -> ObjectProposal | None:
         """Encode a request without waiting. Return None if only `negotiate` can encode it."""
 
     @abc.abstractmethod
-    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> Proposal:
+    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> ObjectProposal:
         """Wait until all serving members can apply a request in some version, and encode it in that version."""
 
     def subjects_of(self, request: ObjectRequest) -> dict[str | None, Replicated]:
@@ -115,15 +124,15 @@ class Backend(abc.ABC):
         target, *_ = request
         return {target._name: target}
 
-    async def reserve_memory(self, proposal: Proposal, deadline: Deadline) -> int:
+    async def reserve_memory(self, proposal: ObjectProposal, deadline: Deadline) -> int:
         """Wait until all voters have memory for a proposal, and return its size. For a session, the host does that."""
         return 0
 
-    def decode(self, proposal: Proposal, result: HostResult) -> Any:
+    def decode(self, proposal: ObjectProposal, result: HostResult) -> Any:
         """Return the result that a host has sent, with its declared type. Only the back end of a session gets one."""
         raise NotImplementedError
 
-    def complete_error(self, proposal: Proposal, error: ApplyError) -> None:  # noqa: B027 - a replica has the original
+    def complete_error(self, proposal: ObjectProposal, error: ApplyError) -> None:  # noqa: B027 - a replica has the original
         """Give the exception that a command has raised, the cause of `error`, the class that the command declares."""
 
     # Objects and queries

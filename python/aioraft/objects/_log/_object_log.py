@@ -43,9 +43,9 @@ class ObjectLog:
 
     @staticmethod
     def of(log: Log) -> ObjectLog:
-        if log.object_log is None:
-            log.object_log = MovingObjectLog(log) if log.can_move else ObjectLog(log)
-        return log.object_log
+        if not isinstance(object_log := log.object_log, ObjectLog):
+            object_log = log.object_log = MovingObjectLog(log) if log.can_move else ObjectLog(log)
+        return object_log
 
     def current(self) -> Backend:
         """Return the back end for a new command."""

@@ -8,7 +8,6 @@ from typing import Any, Literal, TypeVar, cast
 
 from ..._binding._errors import ConfigError, ReadTimeoutError
 from ..._binding._log._log import Log
-from ..._binding._log._proposal import Proposal
 from ..._binding._replica._replica import Replica
 from ..._binding._runtime._deadline import Deadline
 from .._classes._bound_command import Method
@@ -20,6 +19,7 @@ from .._log._backend import (
     Backend,
     Call,
     Compound,
+    ObjectProposal,
     ObjectRequest,
     back_off_for_admission,
 )
@@ -71,7 +71,7 @@ class LocalBackend(Backend):
 
     # The steps of `Log.send`
 
-    def encode(self, request: ObjectRequest) -> Proposal | None:
+    def encode(self, request: ObjectRequest) -> ObjectProposal | None:
         if type(request) is Compound:
             return self._encode_compound(request)
         target, name, args, kwargs = request
@@ -85,23 +85,23 @@ class LocalBackend(Backend):
         # The usual case of `MemoryGate.check`, inlined.
         size_bytes = method.short_growth_bytes
         if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
-            return Proposal(request, data, CHECKED_COMMAND, method, size_bytes)
+            return ObjectProposal(request, data, CHECKED_COMMAND, method, size_bytes)
         admitted_bytes = None if self.route.started_driver().full else self._running.memory_gate.admit_now(method, data)
-        return Proposal(request, data, CHECKED_COMMAND, method, admitted_bytes)
+        return ObjectProposal(request, data, CHECKED_COMMAND, method, admitted_bytes)
 
-    def _encode_compound(self, compound: Compound) -> Proposal:
+    def _encode_compound(self, compound: Compound) -> ObjectProposal:
         """Encode a transaction, or a command with a key or a fence. Its steps have their versions already."""
         admitted = self._client_queries.admission.check_record(compound.content)
         memory_bytes = None if isinstance(admitted, str) else admitted  # a text says why it must wait
-        return Proposal(compound, entry_of(compound.content), CHECKED_COMPOUND, memory_bytes=memory_bytes)
+        return ObjectProposal(compound, entry_of(compound.content), CHECKED_COMPOUND, memory_bytes=memory_bytes)
 
-    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> Proposal:
+    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> ObjectProposal:
         call = cast(Call, request)  # `encode` takes every `Compound`, and a node declines nothing
         method, data = await self._running.rollout.negotiator.negotiate_version(*call, deadline.seconds())
         self._client_queries.admission.check_overwrite(method, data)
-        return Proposal(request, data, CHECKED_COMMAND, method, memory_bytes=None)
+        return ObjectProposal(request, data, CHECKED_COMMAND, method, memory_bytes=None)
 
-    async def reserve_memory(self, proposal: Proposal, deadline: Deadline) -> int:
+    async def reserve_memory(self, proposal: ObjectProposal, deadline: Deadline) -> int:
         if proposal.method is not None:
             return await self._running.memory_gate.admit(proposal.method, bytes(proposal.data), deadline.seconds())
         # A compound may wait for a member's build too, so it polls instead of blocking the gate's queue.

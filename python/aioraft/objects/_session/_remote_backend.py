@@ -32,7 +32,6 @@ from ..._binding._errors import (
 )
 from ..._binding._log._log import Log
 from ..._binding._log._object_request_hooks import HostResult
-from ..._binding._log._proposal import Proposal
 from ..._binding._log._route import before_sending
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._session._session import Session, refusal_in
@@ -54,6 +53,7 @@ from .._log._backend import (
     Backend,
     Call,
     Compound,
+    ObjectProposal,
     ObjectRequest,
     ReplicaReader,
     back_off_for_admission,
@@ -206,9 +206,9 @@ class RemoteBackend(Backend):
 
     # The steps of `Log.send`
 
-    def encode(self, request: ObjectRequest) -> Proposal | None:
+    def encode(self, request: ObjectRequest) -> ObjectProposal | None:
         if type(request) is Compound:
-            return Proposal(request, entry_of(request.content), UNCHECKED_COMPOUND)
+            return ObjectProposal(request, entry_of(request.content), UNCHECKED_COMPOUND)
         target, name, args, kwargs = request
         method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
         arguments = method.signature.encode(args, kwargs)
@@ -216,11 +216,11 @@ class RemoteBackend(Backend):
             self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
         if self._type_ids.must_wait(method.target):
             return None
-        return Proposal(request, method.head + arguments, UNCHECKED_COMMAND, method)
+        return ObjectProposal(request, method.head + arguments, UNCHECKED_COMMAND, method)
 
-    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> Proposal:
+    async def negotiate(self, request: ObjectRequest, declined: bytes | None, deadline: Deadline) -> ObjectProposal:
         if isinstance(request, Compound):
-            return Proposal(request, await self._admit_record(request, deadline), CHECKED_COMPOUND)
+            return ObjectProposal(request, await self._admit_record(request, deadline), CHECKED_COMPOUND)
         given, name, args, kwargs = request
         arguments = None if declined is None else split_header(declined)[1]
         target = self.own(given)
@@ -229,11 +229,11 @@ class RemoteBackend(Backend):
             arguments = method.signature.encode(args, kwargs)
             await self._wait_for_introductions(method.signature.what, deadline)
             method, _ = self._look_up(target, name)  # the introduction may have changed its header
-            return Proposal(request, method.head + arguments, UNCHECKED_COMMAND, method)
+            return ObjectProposal(request, method.head + arguments, UNCHECKED_COMMAND, method)
         if arguments is not None and type(args) is not PinnedArguments:  # the caller may have changed them by now
             args = PinnedArguments.of(args, self._look_up(target, name)[0].signature, arguments)
         method, arguments = await self._choose((target, name, args, kwargs), arguments, deadline, is_trial=False)
-        return Proposal(request, method.head + arguments, CHECKED_COMMAND, method)
+        return ObjectProposal(request, method.head + arguments, CHECKED_COMMAND, method)
 
     async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
         """Wait until the host has answered the `Introduce` requests that hold commands back."""
@@ -298,7 +298,7 @@ class RemoteBackend(Backend):
                 backoff_s = await back_off_for_admission(record.what, reason, backoff_s, deadline)
         return request.entry
 
-    def decode(self, proposal: Proposal, result: HostResult) -> Any:
+    def decode(self, proposal: ObjectProposal, result: HostResult) -> Any:
         index, encoded = result
         if (method := proposal.method) is not None:
             try:
@@ -309,7 +309,7 @@ class RemoteBackend(Backend):
         is_transaction = type(proposal.request) is Compound and isinstance(proposal.request.content, Commit)
         return (_decision_decoder() if is_transaction else decoder_of(_RECEIPT))(encoded)
 
-    def complete_error(self, proposal: Proposal, error: ApplyError) -> None:
+    def complete_error(self, proposal: ObjectProposal, error: ApplyError) -> None:
         if proposal.method is not None:
             revive_cause(error, proposal.method.signature.raises)
 

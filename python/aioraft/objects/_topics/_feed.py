@@ -255,7 +255,7 @@ class Feed(Generic[V]):
         inbox.wake()
 
 
-async def _read_position(log: Log, topic: Replicated | None) -> str:
+async def _read_position(log: Log, topic: object) -> str:
     call: Call = cast("Replicated", topic), "_page", ("", None), {}
     page: Page[object] = await log.wait(lambda: ObjectLog.of(log).query(call, None, False))
     return page.through

@@ -21,7 +21,7 @@ from ..._binding._log._claims import Claim
 from ..._binding._log._log import Log
 from ..._binding._log._proposal import PlainCommand, Request
 from ..._binding._wire._entries import Data
-from ...objects._log._backend import Call, Compound
+from ...objects._log._backend import Call
 from ...objects._log._object_log import MovingObjectLog, ObjectLog
 from ...objects._queues._consumer import Consumer
 from ...objects._queues._running_job import HeldJob
@@ -165,4 +165,4 @@ def _caller() -> FrameType:
 def _name_of(request: Request) -> str:
     if isinstance(request, PlainCommand):
         return "propose"
-    return request.what if isinstance(request, Compound) else f"{type(request[0]).__name__}.{request[1]}"
+    return f"{type(request[0]).__name__}.{request[1]}" if isinstance(request, tuple) else request.what
