@@ -2,6 +2,7 @@
 
 | module | what it does |
 |---|---|
-| `wire_errors` | translates errors as released nodes send them, and as released clients read them |
+| `previous_release` | has what only nodes and clients of the previous release need |
+| `wire_errors` | keeps the module names under which exceptions are sent and stored |
 | `replay_record_format` | keeps the stored check of a replay readable after a rollback to an earlier release |
 """

@@ -22,7 +22,6 @@ import weakref
 from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from .._compat.wire_errors import NEVER_FITS
 from .._errors import MemoryLimitError, RaftError, format_bytes
 from .._wire._entries import UNREACHABLE_INDEX
 from .._wire._status import MemoryStatus
@@ -31,6 +30,9 @@ from ._process_usage import UNCHECKED_BYTES, Gauge
 if TYPE_CHECKING:
     from ..._core import DriverHandle
     from .._config import Config
+
+_NEVER_FITS: Final = "; it would not fit into an empty store either"
+"""Clients recognize this sentence: see `says_never_fits`."""
 
 
 _ROW_OBJECTS_BYTES: Final = 96
@@ -222,7 +224,7 @@ class Budget:
             if excess or (refusal and not (need.can_wait and self._may_free_memory(member))):
                 hints = self._absence_hint(node_id, member)
                 # The message either says that deleting data would not help, or names the objects that take most space.
-                hints += NEVER_FITS if self._never_fits(member, need) else self._largest_hint()
+                hints += _NEVER_FITS if self._never_fits(member, need) else self._largest_hint()
                 raise _limit_error(f"{what} was refused: {refusal}{hints}", "memory" if excess is None else excess[0])
             may_go = False
         return may_go

@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 from typing import Final, NamedTuple
 
-from .._compat.wire_errors import IN_PAGES
 from .._config import DEFAULT_SNAPSHOT_TRAIL, Config
 from .._errors import MemoryLimitError, format_bytes
 from .._runtime import runtime
@@ -18,6 +17,9 @@ from . import _system_limits
 
 UNCHECKED_BYTES: Final = 1 << 20
 """A call that does not grow the state may always take this much memory for a moment. So deletions go on."""
+
+_IN_PAGES: Final = "read less at once, as scan() does, or raise the limit"
+"""Clients recognize this sentence: see `says_never_fits`."""
 
 _HEAP_CHECK_FROM: Final = 0.4
 """The part of the limit from which the free memory of `malloc` matters."""
@@ -164,7 +166,7 @@ def check_read(needed_bytes: int, *, is_long: bool = False) -> None:
         if needed_bytes > (spare_bytes := max(0, left_bytes + min(heap_bytes // 2, left_bytes) - kept_bytes)):
             raise MemoryLimitError(
                 f"the result of a read needs {format_bytes(needed_bytes)} or more, in a process that has "
-                f"{format_bytes(spare_bytes)} to spare of {format_bytes(limit.limit_bytes)}: {IN_PAGES}"
+                f"{format_bytes(spare_bytes)} to spare of {format_bytes(limit.limit_bytes)}: {_IN_PAGES}"
             )
     _unmeasured_bytes = 0
 

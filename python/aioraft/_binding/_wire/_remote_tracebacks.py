@@ -1,8 +1,7 @@
 """Sends a client the frames of an exception that the application's code has raised on a node.
 
-The frames follow the JSON document of an encoded exception, as a *trailer*. Clients of 0.5.0 and earlier pass both to
-`json.loads`, which allows only whitespace after a document. So the trailer is a number in base 4, whose digits are the
-four whitespace characters of JSON. It needs no negotiation, and passes through every message that holds an exception.
+The frames follow the JSON document of an encoded exception, as a *trailer* of whitespace. It needs no negotiation, and
+passes through every message that holds an exception.
 
 A trailer differs between nodes, and names their files. Add it only to an answer, never to anything that is stored.
 """
@@ -12,15 +11,10 @@ from __future__ import annotations
 import itertools
 import sys
 import traceback
-import zlib
 from types import FrameType
 from typing import Final, NamedTuple
 
-_WHITESPACE: Final = b" \t\n\r"
-_FROM_HEX: Final = {
-    ord(f"{digit:x}"): bytes([_WHITESPACE[digit // 4], _WHITESPACE[digit % 4]]).decode() for digit in range(16)
-}
-_TO_BASE_4: Final = bytes.maketrans(_WHITESPACE, b"0123")
+from .._compat.previous_release import as_whitespace, text_in_whitespace
 
 _FRAMES_MAX: Final = 40
 """How many of an exception's innermost frames are sent."""
@@ -58,7 +52,7 @@ def encode_trailer(error: BaseException) -> bytes:
     if not application_frames(error):
         return b""
     text = "\n\nwhich led to:\n\n".join(format_frames(link) for link in reversed(_chain_of(error)))
-    return zlib.compress(text.encode(errors="backslashreplace")).hex().translate(_FROM_HEX).encode()
+    return as_whitespace(text)
 
 
 def _chain_of(error: BaseException) -> list[BaseException]:
@@ -82,12 +76,5 @@ def format_frames(error: BaseException) -> str:
 
 def decode_trailer(encoded_error: bytes) -> RemoteTraceback | None:
     """Return the frames at the end of an encoded exception, or None if it has none that can be read."""
-    trailer = encoded_error[len(encoded_error.rstrip(_WHITESPACE)) :]
-    if not trailer:
-        return None
-    try:
-        compressed = int(trailer.translate(_TO_BASE_4), 4).to_bytes(len(trailer) // 4)
-        text = zlib.decompress(compressed).decode()
-    except (OverflowError, ValueError, zlib.error):
-        return None
-    return RemoteTraceback(f'\n"""\n{text}\n"""')
+    text = text_in_whitespace(encoded_error)
+    return None if text is None else RemoteTraceback(f'\n"""\n{text}\n"""')

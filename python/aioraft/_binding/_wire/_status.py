@@ -8,7 +8,6 @@ A field of `Metrics` is in src/python/bridge/node/metrics.rs, `_metrics` and `pr
 from __future__ import annotations
 
 import dataclasses
-import re
 from typing import Any, Final, Literal, TypeAlias
 
 from .._pickled_fields import restore_fields
@@ -456,18 +455,3 @@ def describe_missing_report(node: int, group: str | None) -> str:
     """Return the `Status.difference` for a peer that has not yet reported its state after a migration."""
     where = "" if group is None else f" of group {group!r}"
     return f"the migrated state{where} may differ on node {node}, which has not answered yet"
-
-
-_QUOTED: Final = r"""(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
-_MISSING_REPORT: Final = (
-    rf"the migrated state(?: of group {_QUOTED})? may differ on node \d+, which has not answered yet"
-    r"(?:, and in \d+ more of the groups)?"
-)
-
-
-def is_only_missing_report(difference: str) -> bool:
-    """Whether a `Status.difference` only says that reports are missing after a migration, and confirms no divergence.
-
-    Nodes send nothing but this text, and those of the previous release use the same words.
-    """
-    return re.fullmatch(f"{_MISSING_REPORT}(?:; {_MISSING_REPORT})*", difference) is not None

@@ -16,9 +16,9 @@ from typing import Final, TypedDict, cast
 from aioraft import _core
 from aioraft._binding._cluster._env_settings import command_variable
 from aioraft._binding._cluster._restored_directory import marked_early
+from aioraft._binding._compat.previous_release import is_only_missing_report
 from aioraft._binding._errors import ConfigError, RaftError, format_bytes
 from aioraft._binding._wire._admin import AdminError
-from aioraft._binding._wire._status import is_only_missing_report
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_cluster

@@ -18,12 +18,12 @@ from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._type_hints import fill_in, hints_of, msgspec
 from ..._binding._codec._validation import Role, roles_of
 from ..._binding._codec._values import PLAIN, argument_writer, builtin, decoder, decoder_of, encoder, raw
+from ..._binding._compat.previous_release import with_short_calls
 from ..._binding._errors import Outcome, UnreadableValueError
 from ..._binding._state_machine import check_raises
 from ..._binding._wire._outcomes import ENVELOPE, Envelope
 from .._classes._memory_estimate import check_decodable
 from .._classes._signature import Signature
-from .._compat.old_type_formats import with_short_calls
 from .._evolution._convert._opaque_values import unreadable_error
 from .._evolution._convert._schema_history import unpack_history
 from .._evolution._convert._schema_prefix import has_prefix, split_prefix
@@ -93,8 +93,7 @@ class ValueSignature(Signature):
         self.seconds_at = [at for at, name in enumerate(self.hints) if hints[name] is float]
         if (count := getattr(function, "_former_count", None)) is not None:
             later = tuple(self.defaults[name] for name in [*self.hints][count:])
-            self._validate_and_write, decode = with_short_calls(count, later, self._validate_and_write, self.decode)
-            self.decode = self.check = self._check_written = decode
+            self.decode = self.check = self._check_written = with_short_calls(count, later, self.decode)
         schema = schema_of(self.value)
         roles: list[Role | None] = [roles_of(function).get(name) for name in self.hints]
         self.expected_at = next((at for at in self.takes_values if roles[at] in ("expected", "key")), None)

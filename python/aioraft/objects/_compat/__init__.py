@@ -6,7 +6,6 @@ Release c65567d6 has format 5, and a25c7c7c format 6.
 |---|---|
 | `snapshots` | completes the snapshots of earlier releases |
 | `old_announcement_format` | completes the announcements of earlier releases |
-| `old_type_formats` | completes the types that earlier releases describe, and shortens query arguments for them |
+| `old_type_formats` | completes the types that earlier releases describe |
 | `digests` | keeps the digests of a state comparable with those of earlier releases |
-| `queue_full_message` | recognises the error of a full queue by its text |
 """

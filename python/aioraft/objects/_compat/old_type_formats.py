@@ -1,15 +1,13 @@
-"""The types and arguments of replicated classes, as earlier releases describe and send them."""
+"""The types of replicated classes, as earlier releases describe them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from collections.abc import Mapping
+from typing import Any, Final
 
 from ..._binding._codec._schemas import Schema
-from ..._binding._codec._values import decoder, encoder
+from ..._binding._codec._values import decoder
 from .._evolution._describe._encoding import dump, load
-
-F = TypeVar("F", bound=Callable[..., object])
 
 _WITHOUT_TYPES: Final[dict[str, Any]] = {"generation": 0, "version": 1, "shapes": [{}, {}, {}]}
 
@@ -36,30 +34,3 @@ def infer_arguments(arguments: Schema, *sections: tuple[Mapping[str, Schema], Ma
     for schema in [part for part in inferred.walk() if part.kind != "union"]:
         schema.parts = {key: before.get(str(part), part) for key, part in schema.parts.items()}
     return inferred
-
-
-def first_had(count: int) -> Callable[[F], F]:
-    """Decorate a query of which earlier releases know only this many arguments. Calls omit the others if they can."""
-
-    def decorate(function: F) -> F:
-        vars(function)["_former_count"] = count
-        return function
-
-    return decorate
-
-
-def with_short_calls(
-    count: int, defaults: tuple[object, ...], write: Callable[[Any], bytes], decode: Callable[[bytes], Sequence[Any]]
-) -> tuple[Callable[[Any], bytes], Callable[[bytes], Sequence[Any]]]:
-    """Wrap the codec of a query that `first_had` `count` arguments. `defaults` are those of the others."""
-    short, long = bytes([0x90 + count]), bytes([0x90 + count + len(defaults)])  # the headers of the arrays
-    rest = encoder()(defaults)[1:]
-
-    def shorten(args: Any) -> bytes:
-        data = write(args)
-        return short + data[1 : -len(rest)] if args[count:] == defaults and data.endswith(rest) else data
-
-    def complete(data: bytes) -> Sequence[Any]:
-        return decode(long + data[1:] + rest if data[:1] == short else data)
-
-    return shorten, complete

@@ -28,7 +28,6 @@ from .._classes._replicated import Local
 from .._collections._collection import Collection
 from .._collections._deadlines import Deadlines
 from .._collections._value_signature import V
-from .._compat.queue_full_message import QUEUE_FULL
 from .._tables._table import Table
 from ._jobs import Job, JobState, JobStatus, Terms
 from ._wakeups import Wakeups
@@ -299,7 +298,7 @@ class QueueState(Collection[V]):
         if 0 < self._maxsize <= len(self._items):
             self._producers.note_missed()
             which = f" of {self._name!r}" if self._home._is_gate_open else ""
-            raise OverflowError(f"{QUEUE_FULL} {len(self._items)} items: see wait_for_room{which}")
+            raise OverflowError(f"the queue is full, with {len(self._items)} items: see wait_for_room{which}")
         self._producers.note_used()
 
     def _check_fits(self, commands: list[str]) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import TypeAlias
 
 from ..._binding._codec._values import builtin, decoder_of
-from ..._binding._compat.wire_errors import from_node
+from ..._binding._compat.previous_release import from_node
 from ..._binding._errors import ConfigError, NotCommittedError, ReadTimeoutError
 from ..._binding._log._route import before_sending, not_sent_error
 from ..._binding._runtime._deadline import Deadline

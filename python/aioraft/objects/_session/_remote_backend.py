@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, Never
 
 from ..._binding._codec._type_hints import parameters
 from ..._binding._codec._values import decoder_of, encoder
-from ..._binding._compat.wire_errors import from_node
+from ..._binding._compat.previous_release import from_node
 from ..._binding._errors import (
     AppliedWithoutResultError,
     ApplyError,

@@ -8,7 +8,7 @@ import sqlite3
 import pytest
 
 import aioraft
-from aioraft._binding._compat.wire_errors import says_result_unsendable
+from aioraft._binding._compat.previous_release import says_result_unsendable
 from aioraft._binding._wire._outcomes import error_of, too_long
 from tests.support.machine_ways import WAYS, two_callers
 from tests.support.warehouses import Stock

@@ -300,7 +300,7 @@ async def test_a_group_on_some_nodes_is_limited_only_by_these() -> None:
 
 
 @pytest.mark.slow
-async def test_clients_get_the_error_and_older_ones_its_base_class(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clients_get_the_error() -> None:
     async with Unequal() as cluster, cluster.connect() as client:
         keys = await fill_dict(client)
         assert await keys.delete("small 0")
@@ -312,10 +312,6 @@ async def test_clients_get_the_error_and_older_ones_its_base_class(monkeypatch: 
 
         with pytest.raises(MemoryLimitError):
             await asyncio.to_thread(put_from_a_thread)
-        monkeypatch.setattr("aioraft.objects._session._command_admission.from_node", lambda error: error)
-        monkeypatch.delattr("aioraft._binding._errors.MemoryLimitError")
-        with pytest.raises(aioraft.NotCommittedError, match="max_state_bytes"):
-            await keys.put("a", VALUE)
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 
 from ...._core import DriverHandle
 from ... import _objects_layer
-from ..._compat.wire_errors import says_replica_stopped
+from ..._compat.previous_release import says_replica_stopped
 from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, RaftError
 from ..._runtime import runtime
 from ..._runtime._failure_backoff import methods_with_failure_backoff

@@ -26,12 +26,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
 from ...._core import DriverHandle, Entry
+from ..._compat.previous_release import is_only_missing_report
 from ..._errors import FatalError, NodeClosedError, WrongLoopError
 from ..._runtime._background_proposal_limit import BackgroundProposals
 from ..._runtime._futures import has_succeeded, ignore_failure
 from ..._wire._digest_reports import ANNOUNCEMENT, DigestReport
 from ..._wire._entries import NOTE, plain_index
-from ..._wire._status import describe_missing_report, is_only_missing_report
+from ..._wire._status import describe_missing_report
 from ._apply_failures import ApplyFailures, History
 from ._digests import DIFFERING_PART, RAISED_PART, Digests, differs, has_equal_digest, history_in
 from ._idle_comparison_timer import IdleCheck
