@@ -14,13 +14,15 @@ import contextlib
 import dataclasses
 import itertools
 from collections.abc import Generator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from ..._binding._replica import _snapshots
 from ..._binding._replica._checks._snapshot_check import state_digest_of
+from ..._binding._replica._compared_machine import ComparedMachine
 from ..._binding._replica._replica import Replica
 from ..._binding._state_machine import StateMachine, has_folder, has_snapshot, restore_at_once
 from ..._core import Capture, DriverHandle
+from ...objects import Objects
 from .._replicas import BYTES_TYPES, chunks_of, state_bytes, state_method
 from .._state_text import format_difference, format_value
 from ._machines import RunContext
@@ -79,8 +81,10 @@ class SnapshotExchange:
             real_init(replica, *args, **keywords)
             self._add_replica(replica)
 
-        def take(driver: DriverHandle, applier: Any, capture: Capture) -> None:
-            self._add_sample(applier.own, driver.version)
+        def take(driver: DriverHandle, applier: StateMachine[Any], capture: Capture) -> None:
+            own = applier._aioraft_own if isinstance(applier, Objects) else cast(ComparedMachine, applier).own
+            if own is not None:
+                self._add_sample(own, driver.version)
             real_take(driver, applier, capture)
 
         def close(replica: Replica) -> None:
