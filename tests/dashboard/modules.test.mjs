@@ -248,9 +248,9 @@ test("internal entries appear in neither plot", () => {
   assert.deepEqual([distinct(busy, "rate"), distinct(busy, "p50")], [[4], [0.0005]]);
 });
 
-test("a node that catches up, or does not count writes, shows at most the committed entries", () => {
+test("a node that catches up, or a client, which does not count writes, shows at most the committed entries", () => {
   assert.deepEqual(distinct(plotted((at) => 9000 * at), "rate"), [10]);
-  assert.deepEqual(distinct(plotted(() => undefined, () => 7), "rate"), [10]);
+  assert.deepEqual(distinct(plotted(() => undefined), "rate"), [10]);
 });
 
 test("a client that no node serves says so", () => {
