@@ -188,7 +188,7 @@ fn r3_the_format_is_raised_and_logged_before_the_write_that_needs_it() {
 fn only_a_directory_with_earlier_data_warns_of_its_new_format() {
     let log = crate::test_log::TestLog::default();
     let _logging = tracing::dispatcher::set_default(&log.dispatch());
-    let format = crate::state::feature_level::OWN;
+    let format = crate::state::feature_level::OLDEST_PEER + 1;
     for is_reopened in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let mut opened = open_small(dir.path());
