@@ -39,14 +39,8 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 class DatabaseApplier(ComparedMachine):
     """Applies entries in short steps, and runs slow writes and checkpoints between them in a thread."""
 
-    # Makes the driver call `_apply_step`. It looks for this, and for `_restore_in_steps`, not in base classes.
-    _APPLIES_IN_STEPS = True
-
     checkpoint: asyncio.Future[object] | None = None
     """Exists while a checkpoint runs."""
-
-    _row_checks: RowChecks | None = None
-    """None if `Config.consistency_checks` is off. The driver looks this attribute up by name."""
 
     _has_slow_write = False
     """Whether the next entry was given to a thread, and the driver has yet to take its outcome."""
@@ -69,9 +63,12 @@ class DatabaseApplier(ComparedMachine):
         self.slow_write_grace = self._grace = SlowWriteGrace(route.config.election_timeout)
         self.make_durable = self._make_durable
         if raised is not None and route.config.consistency_checks:
-            self._row_checks = RowChecks(self.copies, raised, self._database.scanner, route.config.max_entry_bytes)
-            self.copies.rows = self._row_checks
+            self.row_checks = RowChecks(self.copies, raised, self._database.scanner, route.config.max_entry_bytes)
+            self.copies.rows = self.row_checks
         return super().open(route, replay, raised)
+
+    def step_method(self) -> Callable[[Sequence[Entry]], Sequence[object]]:
+        return self._apply_step
 
     def connect(self, driver: DriverHandle) -> None:
         """Receive the driver, before it starts.
@@ -84,13 +81,13 @@ class DatabaseApplier(ComparedMachine):
 
     def attach(self, context: ReplicaContext) -> None:
         """Start the row checks, now that the driver runs."""
-        if self._row_checks is not None:
-            self._row_checks.attach(context.driver)
+        if self.row_checks is not None:
+            self.row_checks.attach(context.driver)
 
     def pause_checks(self) -> None:
         """Stop the row checks, because the database is about to be replaced or closed."""
-        if self._row_checks is not None:
-            self._row_checks.pause()
+        if self.row_checks is not None:
+            self.row_checks.pause()
 
     def _make_durable(self) -> Callable[[], object] | None:
         """Report the database's size to the driver, and call the state machine's `make_durable`."""
@@ -167,7 +164,7 @@ class DatabaseApplier(ComparedMachine):
 
         A running scan keeps the WAL from being reset, so it is abandoned if the checkpoint is urgent.
         """
-        checks = self._row_checks
+        checks = self.row_checks
         if checks is not None and not checks.schedule.needs_pass:
             checks.require_pass()
         if self._database.needs_checkpoint():

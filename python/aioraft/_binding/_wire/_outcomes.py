@@ -208,12 +208,17 @@ class _ClientWaits(Protocol):
         """Begin a client's long poll, or with None, end it."""
 
 
-class _Replica(Protocol):
+class ServingReplica(Protocol):
     """What the calls of clients need of a `Replica`, which is in a layer above this module."""
 
-    database_queries: _DatabaseQueries | None
-    applier: _Applier
-    client_waits: _ClientWaits
+    @property
+    def database_queries(self) -> _DatabaseQueries | None: ...
+
+    @property
+    def applier(self) -> _Applier: ...
+
+    @property
+    def client_waits(self) -> _ClientWaits: ...
 
     def answer(self, question: bytes) -> object:
         """Return the answer to a query about replicated objects or about the node."""
@@ -229,19 +234,17 @@ class _Replica(Protocol):
 class _AppliedState(Protocol):
     """The object to which the driver applies entries: the wrapper of a state machine, or the replicated objects."""
 
-    route: _Replica
-    """Missing if the driver was given a state machine without a `Replica`."""
-
     def query(self, question: bytes) -> object:
         """Return the answer of the application's state machine."""
 
 
-def ask(machine: _AppliedState, kind: int, question: bytes, caller: QueryCaller) -> bytes | LongAnswer | None:
+def ask(
+    machine: _AppliedState, replica: ServingReplica | None, kind: int, question: bytes, caller: QueryCaller
+) -> bytes | LongAnswer | None:
     """Run a client's encoded query, `question`, and return its outcome. Return None if the outcome is sent separately.
 
     A query of the `kind` `APPLICATION` goes to the state machine or its database, and any other to the replica.
     """
-    replica: _Replica | None = getattr(machine, "route", None)
     try:
         if kind == APPLICATION and replica is not None and replica.database_queries is not None:
             result = replica.database_queries.begin_for_client(question, caller)
@@ -266,20 +269,19 @@ def ask(machine: _AppliedState, kind: int, question: bytes, caller: QueryCaller)
     return answer
 
 
-def admits(machine: _AppliedState, commands: list[bytes]) -> bool:
+def admits(replica: ServingReplica | None, commands: list[bytes]) -> bool:
     """Return whether all these commands of a client may be proposed unchecked.
 
     If not, the client asks for the reason.
     """
     try:
-        return bool(machine.route.applier.admits(commands))
+        return replica is not None and replica.applier.admits(commands)
     except Exception:
         return False
 
 
-def wait(machine: _AppliedState, driver: DriverHandle, caller: QueryCaller, question: bytes | None) -> None:
+def wait(replica: ServingReplica | None, driver: DriverHandle, caller: QueryCaller, question: bytes | None) -> None:
     """Begin a client's long poll for the encoded request `question`. With None, end it."""
-    replica: _Replica | None = getattr(machine, "route", None)
     if replica is not None:
         replica.client_waits.handle(caller, question)
     elif question is not None:

@@ -19,7 +19,7 @@ def ready_made_repr(target: Replicated, inherited: Any) -> str:
         return str(inherited())
     alias = getattr(target, "__orig_class__", None)
     kind = type(target).__name__ if alias is None else _MODULE_PREFIX.sub("", repr(alias))
-    route = target._home.route
+    route = target._home._aioraft_route
     if route is None:
         return f"<{kind}, not given to a node or client>"
     return f"<{kind} {target._name!r} of {route.name}>"

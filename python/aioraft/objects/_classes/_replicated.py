@@ -74,7 +74,7 @@ class Home(Protocol):
         ...
 
     @property
-    def route(self) -> Route | None:
+    def _aioraft_route(self) -> Route | None:
         """The replica or session that has the object. Its log may have moved to another route since."""
         ...
 
@@ -121,7 +121,7 @@ class Unattached:
     """The home of an object that belongs to no node yet."""
 
     _aioraft_log = None
-    route = None
+    _aioraft_route = None
     _backend = None
     _aioraft_open_log = None
     _aioraft_is_frozen = False

@@ -533,7 +533,7 @@ class QueueState(Collection[V]):
             del self._job_numbers[id]
 
     def _is_on_leader(self) -> bool:
-        route = self._home.route
+        route = self._home._aioraft_route
         return route is not None and route.driver is not None and route.driver.leads
 
     def wake(self) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import hashlib
 import zlib
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from ..._binding._errors import FatalError
@@ -17,6 +18,7 @@ from ..._binding._replica._checks._restart_replay_check import ReplayCheck
 from ..._binding._replica._replica import Replica, make_applier
 from ..._binding._replica._replica_context import ReplicaContext
 from ..._binding._wire._inventory_rows import InGroup, ListedBuild
+from ..._core import Entry
 from .._classes._stale_read_guard import hide_state
 from .._evolution._custom_classes._types import local_types_of
 from .._evolution._registry._declarations import declaration_of
@@ -43,14 +45,21 @@ class ObjectsApplier(Applier):
         self._replica = replica
         self.own = objects._aioraft_own
         self.copies = objects._aioraft_copies
+        self.result_copies = objects._result_copies
         self.backend = self._backend = LocalBackend(replica, objects)
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> Objects:
         objects = self._objects
-        objects.route, objects._backend, objects.replay, objects._raised = route, self._backend, replay, raised
+        objects._aioraft_route = route
+        objects._backend = self._backend
+        objects._aioraft_replay = replay
         objects._aioraft_machine_guard = self._replica.machine_guard
         objects._aioraft_first_use = self.first_use
         return objects
+
+    def step_method(self) -> Callable[[Sequence[Entry]], Sequence[object]] | None:
+        # A subclass may override `apply_batch`.
+        return self._objects._apply_step if type(self._objects) is Objects else None
 
     def attach(self, context: ReplicaContext) -> None:
         self._objects._aioraft_attach(context)

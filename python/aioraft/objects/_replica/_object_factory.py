@@ -23,7 +23,7 @@ class ObjectFactory:
         self._prototypes = dict(check_objects(objects))
         self._fields: dict[str, dict[str, bytes]] = {}
         for name, target in objects.items():
-            route = None if isinstance(target, type) else getattr(target, "_home", UNATTACHED).route
+            route = None if isinstance(target, type) else getattr(target, "_home", UNATTACHED)._aioraft_route
             if route is None or not route.is_remote:
                 check_target(name, target)
             values, writers = vars(target), target._schema().writers

@@ -100,7 +100,7 @@ class _SessionHome:
 
     def __init__(self, backend: RemoteBackend, session: Session) -> None:
         self._backend = backend
-        self.route = session
+        self._aioraft_route = session
         self._aioraft_log = ObjectLog.of(session.log)
         self._aioraft_open_log: ObjectLog | None = None
         self._aioraft_unfinished = backend.unfinished
@@ -196,7 +196,7 @@ class RemoteBackend(Backend):
 
     def _adopt(self, name: str, target: Replicated, home: _SessionHome) -> None:
         previous = getattr(target, "_home", None)
-        if isinstance(previous, _SessionHome) and previous.route.has_ended:
+        if isinstance(previous, _SessionHome) and previous._aioraft_route.has_ended:
             check_object_name(name)
         else:
             check_target(name, target)

@@ -101,7 +101,7 @@ Awaited = TypeVar("Awaited", bound="Replicated")
 def current(owner: Awaited) -> Awaited:
     """Return the object at which to wait for changes of `owner`: another one once its replica of a group has moved."""
     log = owner._home._aioraft_log
-    route = owner._home.route
+    route = owner._home._aioraft_route
     if log is None or route is None or not log.base.can_move or (route.is_remote and route.is_open):
         return owner
     return cast(Awaited, log.current().own(owner))
@@ -277,7 +277,7 @@ class Changes(Generic[V]):
     def _driver(self) -> DriverHandle | None:
         """The node's driver; None until the node has started."""
         home = self._owner._home
-        return None if home.route is None or home._aioraft_open_log is None else home.route.driver
+        return None if home._aioraft_route is None or home._aioraft_open_log is None else home._aioraft_route.driver
 
     async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
         """Wait for an update, and return the result of `step`. Meanwhile `cursor` advances past other keys."""

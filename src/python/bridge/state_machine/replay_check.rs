@@ -12,7 +12,7 @@ use pyo3::PyTraverseError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple};
 
-use super::{ApplyFailed, ApplyOutcome, BATCH, optional_attribute};
+use super::{ApplyFailed, ApplyOutcome, BATCH};
 use crate::app_channel::AppliedCommand;
 use crate::bridge::convert::errors::RaftError;
 use crate::driver::replay::{Order, store_order};
@@ -47,15 +47,8 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Uses the attributes `replay`, `_raised` and `_row_checks` of the state machine's wrapper, if it has them.
-    pub fn new(state_machine: &Bound<'_, PyAny>) -> PyResult<Self> {
-        let part = |name| PyResult::Ok(optional_attribute(state_machine, name)?.map(Bound::unbind));
-        Ok(Self {
-            check: part("replay")?,
-            raised: part("_raised")?,
-            row_checks: part("_row_checks")?,
-            ..Self::default()
-        })
+    pub(super) fn new(check: Option<Py<PyAny>>, raised: Option<Py<PyAny>>, row_checks: Option<Py<PyAny>>) -> Self {
+        Self { check, raised, row_checks, ..Self::default() }
     }
 
     /// Whether the state must not be shown yet.

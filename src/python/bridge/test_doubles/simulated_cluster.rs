@@ -143,7 +143,7 @@ impl PythonGuest {
         let replica = self.guest.bind(py).call_method1("start", (now, machine + 1))?;
         let is_batch = replica.getattr("is_batch")?.is_truthy()?;
         Ok(Replica {
-            state_machine: PyStateMachine::new(&replica, is_batch)?,
+            state_machine: PyStateMachine::new(&replica, is_batch, Default::default())?,
             settle: replica.getattr("settle")?.unbind(),
             refuse: replica.getattr("refuse")?.unbind(),
             object: replica.unbind(),

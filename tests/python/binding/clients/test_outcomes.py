@@ -80,7 +80,7 @@ def test_an_error_longer_than_any_message_is_cut() -> None:
 def test_a_query_fails_without_a_query_method_or_objects() -> None:
     for kind, message in ((1, r"Adder has no query\(\)"), (OBJECT, "no replicated objects")):
         with pytest.raises((NotImplementedError, aioraft.ConfigError), match=message):
-            _outcomes.decode(_outcomes.ask(Adder(), kind, b"", None))
+            _outcomes.decode(_outcomes.ask(Adder(), None, kind, b"", None))
 
 
 def test_an_error_is_shown_with_its_public_module_and_sent_with_the_released_one() -> None:

@@ -204,7 +204,7 @@ async def test_a_node_records_no_part_of_an_entry(tmp_path, record):
         if record == "snapshot":
             await cluster.nodes[0].snapshot()
         else:
-            cluster[1]._home.replay.store()
+            cluster[1]._home._aioraft_replay.store()
         await cluster[1].put("later", 1)
         await cluster.crash(1)
         await cluster.restart(1)

@@ -431,7 +431,7 @@ async def test_a_value_that_is_too_large_does_not_wait_for_deleted_memory(monkey
 async def test_a_declined_batch_keeps_no_memory_reserved(monkeypatch: pytest.MonkeyPatch) -> None:
     async with alone_with(monkeypatch, 512) as cluster:
         objects: Any = Counter.on(cluster.nodes[0], "hits")._home
-        budget = objects.route.budget
+        budget = objects._aioraft_route.budget
         put = bytes(Dict[Any].put.encode("dict", "a", 1))
         valid = [put, entry_of(Guarded(put, None))]
         assert not objects._aioraft_admits_commands([*valid, b""])

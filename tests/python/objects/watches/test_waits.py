@@ -176,4 +176,4 @@ async def test_a_wait_that_an_eager_task_answers_at_once_leaves_nothing():
         await keys_of(client).put("a", 1)
         asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
         assert await wait_until(keys_of(client).get, "a") == 1
-        assert not keys_of(cluster.nodes[0])._home.route.client_waits._tasks
+        assert not keys_of(cluster.nodes[0])._home._aioraft_route.client_waits._tasks
