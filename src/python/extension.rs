@@ -30,6 +30,8 @@ pub mod _core {
     #[pymodule_export]
     use crate::bridge::convert::long_answer::LongAnswer;
     #[pymodule_export]
+    use crate::bridge::convert::settings::check_tls;
+    #[pymodule_export]
     use crate::bridge::node::claims::Claims;
     #[pymodule_export]
     use crate::bridge::node::groups::Groups;

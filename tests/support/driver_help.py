@@ -72,6 +72,7 @@ def make_core(
     config: aioraft.Config | None = None,
     listen: str | int = "127.0.0.1:0",
     data_dir: pathlib.Path | None = None,
+    hooks: object = None,
 ) -> DriverHandle:
     """Return a core on the running loop. With several members it never has a majority, so proposals wait."""
     machine = machine or Scripted()
@@ -85,6 +86,7 @@ def make_core(
         advertise=None,
         config=config or aioraft.Config(),
         state_machine=machine,
+        hooks=hooks,
         batch=isinstance(machine, ScriptedBatch),
         snapshots=has_snapshot(machine),
         durable_applied=read_durable_applied(machine),

@@ -8,8 +8,8 @@ use pyo3::prelude::*;
 use super::errors::ConfigError;
 use crate::node::{AdminFrom, Tuning};
 use crate::storage::Retention;
-use crate::transport::tls::TlsFiles;
 use crate::transport::tls::certificate::Rights;
+use crate::transport::tls::{Tls, TlsFiles};
 
 /// The fields of `Config` that Rust code needs.
 pub struct Settings {
@@ -87,6 +87,13 @@ pub fn tls_files(tls: &Bound<'_, PyAny>) -> PyResult<TlsFiles> {
     };
     let directory = tls.call_method0("_base_directory")?.extract()?;
     Ok(TlsFiles { cert: path("cert")?, key: path("key")?, ca: tls.getattr("ca")?.extract()?, directory, anonymous })
+}
+
+/// Read the files of an `aioraft.TLS` as a node does. Raise `ConfigError` if it could not use them.
+#[pyfunction]
+pub fn check_tls(tls: &Bound<'_, PyAny>) -> PyResult<()> {
+    let files = tls_files(tls)?;
+    tls.py().detach(|| Tls::new(files).map(drop)).map_err(|error| ConfigError::new_err(error.to_string()))
 }
 
 fn admin_from(config: &Bound<'_, PyAny>) -> PyResult<AdminFrom> {

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import dataclasses
 import functools
 import gc
 import logging
@@ -14,6 +15,7 @@ import os
 import sys
 import threading
 import time
+import types
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -21,6 +23,7 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft._binding._replica._driver_hooks import DriverHooks
 from aioraft._binding._wire._status import from_driver
 from aioraft._core import DriverHandle
 from tests.support.driver_help import (
@@ -737,3 +740,13 @@ async def test_closing_gives_back_threads_and_descriptors() -> None:
         await start_and_close()
     gc.collect()
     assert len(os.listdir("/proc/self/fd")) <= before
+
+
+@pytest.mark.asyncio
+async def test_a_missing_hook_is_an_error_and_not_a_disabled_one():
+    hooks = {field.name: None for field in dataclasses.fields(DriverHooks)} | {"has_schedule": False}
+    await make_core(hooks=types.SimpleNamespace(**hooks)).close(0)
+    for missing in hooks:
+        others = {name: hook for name, hook in hooks.items() if name != missing}
+        with pytest.raises(AttributeError, match=missing):
+            make_core(hooks=types.SimpleNamespace(**others))

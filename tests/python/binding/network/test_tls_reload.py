@@ -15,6 +15,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 import aioraft
 from aioraft._binding._wire._admin import AdminError
 from aioraft._core import AdminClient
+from aioraft.sqlite import Database
 from tests.support.certificates import DAY, Authority
 from tests.support.machines import Adder
 from tests.support.processes import DEADLINE_S, reserved_addresses
@@ -97,6 +98,21 @@ async def test_a_bundle_that_would_load_partly_leaves_the_old_cas_in_use(
         assert "the old ones stay in use" in caplog.text
         async with aioraft.connect(node.address, config=config(client_tls)) as client:
             assert await client.propose(b"1", timeout=DEADLINE_S) == 1
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+async def test_a_new_node_with_an_unreadable_file_neither_opens_its_database_nor_asks_its_seeds(tmp_path, is_named):
+    tls = Authority(tmp_path).tls("node")
+    file = pathlib.Path(tls.ca)
+    file.write_text(file.read_text(), encoding="utf-16")
+    with reserved_addresses(2) as members:
+        place = {"id": 1, "members": members}
+        if is_named:
+            place = {"name": "one", "seeds": [members[2]], "listen": members[1], "advertise": members[1]}
+        node = aioraft.Node(**place, data_dir=tmp_path / "data", state_machine=Database(), config=config(tls))
+        with pytest.raises(aioraft.ConfigError, match="UTF-16"):
+            await asyncio.wait_for(node.start(), DEADLINE_S)
+    assert not (tmp_path / "data").exists()
 
 
 @pytest.mark.slow
