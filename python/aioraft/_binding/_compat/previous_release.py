@@ -14,10 +14,9 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final, TypeVar
 
-from .._codec._values import encoder
 from .._errors import MemoryLimitError, NotCommittedError
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -42,14 +41,14 @@ def first_had(count: int) -> Callable[[F], F]:
     return mark
 
 
-def with_short_calls(count: int, defaults: Sequence[object], decode: Callable[[bytes], T]) -> Callable[[bytes], T]:
-    """Wrap the decoder of a query that `first_had` `count` arguments. `defaults` are those of the others."""
-    short_header = bytes([0x90 + count])  # of a MessagePack array
-    full_header = bytes([0x90 + count + len(defaults)])
-    rest = encoder()(defaults)[1:]
+def with_short_calls(count: int, defaults: bytes, decode: Callable[[bytes], T]) -> Callable[[bytes], T]:
+    """Wrap the decoder of a query that `first_had` `count` arguments. `defaults` is an encoded array of the others."""
+    # The header of a short MessagePack array is one byte: 0x90 plus its length.
+    short_header = bytes([0x90 + count])
+    full_header = bytes([defaults[0] + count])
 
     def complete(data: bytes) -> T:
-        return decode(full_header + data[1:] + rest if data[:1] == short_header else data)
+        return decode(full_header + data[1:] + defaults[1:] if data[:1] == short_header else data)
 
     return complete
 

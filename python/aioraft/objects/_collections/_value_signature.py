@@ -93,7 +93,7 @@ class ValueSignature(Signature):
         self.seconds_at = [at for at, name in enumerate(self.hints) if hints[name] is float]
         if (count := getattr(function, "_former_count", None)) is not None:
             later = tuple(self.defaults[name] for name in [*self.hints][count:])
-            self.decode = self.check = self._check_written = with_short_calls(count, later, self.decode)
+            self.decode = self.check = self._check_written = with_short_calls(count, encoder()(later), self.decode)
         schema = schema_of(self.value)
         roles: list[Role | None] = [roles_of(function).get(name) for name in self.hints]
         self.expected_at = next((at for at in self.takes_values if roles[at] in ("expected", "key")), None)
