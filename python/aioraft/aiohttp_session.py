@@ -22,8 +22,8 @@ from aiohttp_session import AbstractStorage, Session
 from ._binding._config import Duration, as_seconds
 from ._binding._errors import AppliedWithoutResultError, ApplyError, describe_type
 from ._binding._runtime import runtime
+from ._binding._runtime._transaction_context import outside_of_transactions
 from .objects import Dict
-from .objects._log._transaction_context import outside_of_transactions
 
 __all__ = ["Storage"]
 

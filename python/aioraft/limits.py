@@ -32,8 +32,8 @@ from ._binding._cluster._workers._node_supervisor import may_run_node_here
 from ._binding._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from ._binding._errors import ConfigError, RaftError, ReentrantCallError
 from ._binding._runtime._accept_sync_nodes import on_loop_of, unwrapped
+from ._binding._runtime._transaction_context import outside_of_transactions
 from .objects import Dict
-from .objects._log._transaction_context import outside_of_transactions
 from .objects._transactions._transaction import Transaction
 
 __all__ = ["AsyncStorage", "Storage"]

@@ -29,8 +29,8 @@ from socketio.pubsub_manager import PubSubManager
 
 from ._binding._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
 from ._binding._runtime._accept_sync_nodes import SyncObject
+from ._binding._runtime._transaction_context import outside_of_transactions
 from ._binding._usage_warnings import warn_of_usage
-from .objects._log._transaction_context import outside_of_transactions
 
 if TYPE_CHECKING:
     from . import objects, sync

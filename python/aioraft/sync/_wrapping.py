@@ -38,12 +38,12 @@ from .._binding._runtime._cross_loop_calls import post_soon
 from .._binding._runtime._futures import ignore_failure
 from .._binding._runtime._tasks import shielded, start_task
 from .._binding._runtime._tracing import tracing
+from .._binding._runtime._transaction_context import DIRECT_CALLS
 from .._binding._usage_warnings import WAITING_THREAD
 from .._core import CallQueue
 from ..coordination import Grant
 from ..objects._classes._help_and_mock_support import as_plain_method
 from ..objects._classes._replicated import GUARDS, is_declared
-from ..objects._log._transaction_context import DIRECT_CALLS
 from ..objects._tables._scan import Scan
 from ._process import (
     KeyedCache,

@@ -38,6 +38,7 @@ from ..._binding._log._route import Route
 from ..._binding._runtime._accept_sync_nodes import SyncCalls
 from ..._binding._runtime._failure_backoff import raise_after_backoff
 from ..._binding._runtime._tracing import traced_call, tracing
+from ..._binding._runtime._transaction_context import DIRECT_CALLS
 from ..._binding._state_machine import Raises, check_raises
 from ..._core import Entry
 from .._apply_progress import Progress
@@ -45,7 +46,6 @@ from .._evolution._convert._unknown_fields import UnknownFields
 from .._log._backend import Backend, Call, backend_of
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
-from .._log._transaction_context import DIRECT_CALLS
 from .._tables._table import Table, frozen_state_error
 from .._wire._headers import ObjectCommand, command_header
 from ._key_type_warnings import warn_of_set_elements, warn_of_table_keys

@@ -7,5 +7,4 @@
 | `_remote_wait` | a client's wait for changes at its host |
 | `_shared_polling` | limits how many waiting calls poll at once |
 | `_contention_queues` | orders the transactions of this process on a hot key |
-| `_transaction_context` | whether a call comes from the function of a transaction |
 """

@@ -15,6 +15,7 @@ from ..._binding._errors import ConfigError, ProposalTimeoutError, UnreadableVal
 from ..._binding._memory import UNCHECKED_BYTES, check_read
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._tracing import tracing
+from ..._binding._runtime._transaction_context import DIRECT_CALLS
 from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._outcomes import SHORT_ANSWER_BYTES, error_of
 from .._classes._bound_command import Method
@@ -23,7 +24,6 @@ from .._classes._signature import Signature
 from .._classes._traced_commands import as_submit
 from .._log._backend import Call, copy_arguments
 from .._log._object_log import ObjectLog
-from .._log._transaction_context import DIRECT_CALLS
 from .._queues._queue import Queue
 from .._queues._state import new_lease
 from .._ready_made_bases import ready_made_base, ready_made_methods

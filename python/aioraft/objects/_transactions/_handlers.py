@@ -11,7 +11,7 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, cast
 from ..._binding._background._supervisor import HandlerError
 from ..._binding._errors import ConfigError, NotCommittedError, describe_type
 from ..._binding._hook_detection import takes_arguments
-from .._log._transaction_context import DIRECT_CALLS
+from ..._binding._runtime._transaction_context import DIRECT_CALLS
 from .._queues._queue import Queue
 from .._queues._running_job import HeldJob, held_job, log_of
 from ._run import Run, transact

@@ -24,11 +24,11 @@ from ..._binding._memory import UNCHECKED_BYTES
 from ..._binding._runtime import runtime
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._tracing import tracing
+from ..._binding._runtime._transaction_context import DIRECT_CALLS
 from ..._binding._wire._outcomes import error_of
 from .._classes._keyed_and_fenced_commands import result_of
 from .._log._backend import Compound
 from .._log._object_log import ObjectLog
-from .._log._transaction_context import DIRECT_CALLS
 from .._wire._transactions import APPLIED, Age, Commit, Decision, RequestKey, Verdict, digest_key, reads_objects
 from ._attempt import Attempt
 from ._contention import Contention

@@ -11,10 +11,10 @@ from typing import Any, ParamSpec, TypeVar, overload
 from ..._binding._config import DEFAULT_TIMEOUT, Duration, check_timeout
 from ..._binding._errors import NodeClosedError, ReadTimeoutError, safe_repr
 from ..._binding._runtime._failure_backoff import with_failure_backoff
+from ..._binding._runtime._transaction_context import DIRECT_CALLS
 from ..._binding._wire._outcomes import digest_of
 from .._classes._commands import Query, QueryCall
 from .._classes._replicated import Replicated
-from .._log._transaction_context import DIRECT_CALLS
 from ._waiting import Limit, wait_at
 
 P = ParamSpec("P")

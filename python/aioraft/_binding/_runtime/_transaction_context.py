@@ -1,6 +1,8 @@
 """The context variable from which a call of an object learns that a transaction's function makes it.
 
-Tasks inherit it with their context. A *direct* call is one that such a function makes without `t.on`.
+Tasks inherit it with their context, so background loops clear it.
+
+A *direct* call is one that such a function makes without `t.on`.
 """
 
 from __future__ import annotations
@@ -10,11 +12,9 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
-from ..._binding._runtime._call_context import register_call_variable
-
 
 class _DirectCalls(Protocol):
-    """`DirectCalls` of the package `_transactions`, as the modules below it know it."""
+    """`DirectCalls` of `aioraft.objects._transactions`, as the modules below it know it."""
 
     def before_command(self, call: Any, *, is_nested: bool = False) -> None: ...
     def before_query(self, log: Any, target: Any, query: str) -> Callable[..., Coroutine[Any, Any, Any]]: ...
@@ -23,7 +23,6 @@ class _DirectCalls(Protocol):
 
 
 DIRECT_CALLS: Final[ContextVar[_DirectCalls | None]] = ContextVar("aioraft: direct calls", default=None)
-register_call_variable(DIRECT_CALLS)
 
 
 @contextlib.contextmanager
