@@ -2,10 +2,10 @@
 
 use pyo3::prelude::*;
 
-/// `DriverHooks` of `aioraft._binding._replica._driver_hooks`, which documents the fields. A missing one is an error.
+/// `DriverHooks` of `aioraft._binding._replica._driver_hooks`, which documents the fields.
 ///
 /// The default has no hook. It is for a state machine without a replica: that of a client, or of `raft_simulation`.
-#[derive(Default, FromPyObject)]
+#[derive(Default)]
 pub struct DriverHooks {
     pub(super) replica: Option<Py<PyAny>>,
     pub(super) apply_step: Option<Py<PyAny>>,
@@ -21,4 +21,30 @@ pub struct DriverHooks {
     pub(super) on_exception: Option<Py<PyAny>>,
     pub(super) on_client_error: Option<Py<PyAny>>,
     pub(super) on_end: Option<Py<PyAny>>,
+}
+
+// By hand, because the derived code uses `pyo3::intern`, which can hang a forked child.
+impl<'a, 'py> FromPyObject<'a, 'py> for DriverHooks {
+    type Error = PyErr;
+
+    /// Fails if a field is missing.
+    fn extract(hooks: Borrowed<'a, 'py, PyAny>) -> PyResult<Self> {
+        let hook = |name| PyResult::Ok(Some(hooks.getattr(name)?).filter(|hook| !hook.is_none()).map(Bound::unbind));
+        Ok(Self {
+            replica: hook("replica")?,
+            apply_step: hook("apply_step")?,
+            direct_apply: hook("direct_apply")?,
+            upgrades: hook("upgrades")?,
+            has_schedule: hooks.getattr("has_schedule")?.extract()?,
+            replay: hook("replay")?,
+            failures: hook("failures")?,
+            row_checks: hook("row_checks")?,
+            result_copies: hook("result_copies")?,
+            is_fault: hook("is_fault")?,
+            keep_outcome: hook("keep_outcome")?,
+            on_exception: hook("on_exception")?,
+            on_client_error: hook("on_client_error")?,
+            on_end: hook("on_end")?,
+        })
+    }
 }
