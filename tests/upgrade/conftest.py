@@ -20,3 +20,5 @@ async def run(tmp_path):
             if process.returncode is None:
                 process.kill()
             await process.communicate()
+        for log in sorted(tmp_path.glob("*.log")):
+            print(f"--- {log.name}\n{log.read_text()}")  # noqa: T201

@@ -24,16 +24,21 @@ class Scripted:
         for name in names:
             await self(name, "await calls.ready()" if build.startswith("database") else "await hits.add(0)")
 
-    async def launch(self, names, release, build="first"):
-        """Start processes, without waiting until they serve."""
+    async def launch(self, names, release, build="first", *, worker_of=None):
+        """Start processes, without waiting until they serve. Workers get the settings of the node `worker_of`."""
         for name in names:
             if name in self.running:
                 await self.stop(name)
-            node = [str(name), self.folder / str(name), self.members[name]] if isinstance(name, int) else []
+            number = worker_of or name
+            node = [str(number), self.folder / str(number), self.members[number]] if isinstance(number, int) else []
             command = sys.executable, PROGRAM, build, json.dumps({it: self.members[it] for it in NODES}), *node
-            self.running[name] = await asyncio.create_subprocess_exec(
-                *command, env=environment_of(release), stdin=PIPE, stdout=PIPE
-            )
+            with self.log_of(name).open("a") as log:
+                self.running[name] = await asyncio.create_subprocess_exec(
+                    *command, env=environment_of(release), stdin=PIPE, stdout=PIPE, stderr=log
+                )
+
+    def log_of(self, name):
+        return self.folder / f"{name}.log"
 
     async def roll(self, release, build="first"):
         for number in NODES:
@@ -44,6 +49,10 @@ class Scripted:
         assert await asyncio.wait_for(self.running[name].wait(), DEADLINE_S) == 0
         del self.running[name]
 
+    async def kill(self, name):
+        self.running[name].kill()
+        await self.running.pop(name).communicate()
+
     async def __call__(self, name, expression):
         self.running[name].stdin.write(f"{expression}\n".encode())
         answer = await asyncio.wait_for(self.running[name].stdout.readline(), 2 * DEADLINE_S)
@@ -51,7 +60,7 @@ class Scripted:
         return json.loads(answer)
 
     async def tool(self, *arguments, release=THIS, node=1, status=0):
-        command = sys.executable, "-m", "aioraft", *arguments, "--node", self.members[node]
+        command = sys.executable, "-m", "aioraft", *arguments, *(["--node", self.members[node]] if node else [])
         process = await asyncio.create_subprocess_exec(*command, env=environment_of(release), stdout=PIPE, stderr=PIPE)
         output, errors = await process.communicate()
         assert process.returncode == status, (output, errors)

@@ -24,6 +24,9 @@ BUILD = sys.argv[1]
 FIELDS = {
     "first": {"count": (int, ...)},
     "list under from_env": {"count": (int, ...)},
+    "shards": {"count": (int, ...)},
+    "shards under from_env": {"count": (int, ...)},
+    "first seed": {"count": (int, ...)},
     "retaining": {"count": (int, ...)},
     "state machine": {"count": (int, ...)},
     "second version": {"count": (int, ...)},
@@ -37,14 +40,11 @@ FIELDS = {
     "paid": {"count": (int, ...), "paid": (bool, False)},
     "added": {"count": (int, ...), "paid": (bool, False)},
     "removed": {"count": (int, ...)},
-    "renamed": {"amount": (int, ...), "paid": (bool, False)},
 }
 AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")
 Order = pydantic.create_model(
     "Order", **FIELDS[BUILD], weight=(float, 0), labels=(list[str], ["a"]), at=(datetime.datetime, AT)
 )
-if BUILD == "renamed":
-    aioraft.rename(Order, count="amount")
 if BUILD == "added":
     aioraft.added(Order, paid=True)
 if BUILD == "removed":
@@ -136,7 +136,6 @@ if BUILD.startswith("database"):
             return self.execute("INSERT INTO term (value) VALUES (?)", int(entry.data))
 
         def execute(self, sql, *values):
-            """In 0.3.0, a method of this name counts for the digest of `upgrade`."""
             self.db.execute(sql, values)
             return self.query(b"")
 
@@ -153,6 +152,17 @@ def stall_until_replaced(node):
     while (status := node.status()).leader in (None, node.id):
         time.sleep(0.05)
     return status.impairment, status.leader
+
+
+async def token_of(calls, lock):
+    async with calls.lock(lock) as grant:
+        return grant.token
+
+
+async def hold_forever(calls, lock, tokens):
+    async with calls.lock(lock) as grant:
+        tokens.put_nowait(grant.token)
+        await asyncio.Event().wait()
 
 
 async def fenced_batch(calls, commands):
@@ -179,7 +189,7 @@ async def verdict(call):
     try:
         return await call
     except aioraft.AppliedWithoutResultError as repeat:
-        return f"accepted: {getattr(repeat, 'accepted', 'not offered')}"
+        return f"accepted: {repeat.accepted}"
     except aioraft.ApplyError:
         return "refused"
 
@@ -197,31 +207,6 @@ async def outcome(call):
         return (await call).count
     except aioraft.RaftError as error:
         return type(error).__name__
-
-
-async def add_one(transaction, key):
-    orders = transaction.on(objects["orders"])
-    order = await orders.get(key)
-    await orders.put(key, Order(count=order.count + 1))
-
-
-async def add_until(calls, key, stop):
-    """Return how often it has added. No call may fail."""
-    await objects["orders"].put(key, Order(count=0))
-    count = 0
-    while not stop.is_set():
-        await calls.transact(add_one, key)
-        assert await objects["orders"].compare_and_set(key, Order(count=count + 1), Order(count=count + 2))
-        count += 2
-        await asyncio.sleep(0.01)
-    return count
-
-
-async def watch_until(watch, key, count):
-    async for update in watch:
-        if (order := update.items.get(key)) is not None and order.count == count:
-            return count
-    raise AssertionError("the watch has ended")
 
 
 async def restock(transaction, amount) -> Stock:
@@ -299,9 +284,11 @@ async def main(addresses, number=None, data_dir=None, address=None):
             id=int(number), members=members, data_dir=data_dir, objects=objects or None, state_machine=machine, **config
         )
     else:
+        may_bootstrap = BUILD == "first seed"
         calls = aioraft.Node.join(
             name="later",
-            seeds=[*members.values()],
+            seeds=[address, *members.values()] if may_bootstrap else [*members.values()],
+            bootstrap_expect=1 if may_bootstrap else None,
             listen=address,
             advertise=address,
             data_dir=data_dir,
@@ -309,6 +296,8 @@ async def main(addresses, number=None, data_dir=None, address=None):
         )
     async with calls:
         groups = {"shops": calls.groups("shops", Dict[Order]), "desks": calls.groups("desks", Queue[Order])}
+        if BUILD.startswith("shards"):
+            groups["carts"] = calls.groups("carts", Dict[Order], replicas=1)
         names = {**globals(), **objects, **groups, "calls": calls}
         while line := await asyncio.to_thread(sys.stdin.readline):
             result = eval(compile(line, "<test>", "eval", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)

@@ -79,13 +79,13 @@ def migrations(generator, count):
     from aioraft.sqlite._database._migrations import load_migrations
 
     for _ in range(count):
-        sql = "SELECT 1;" + generate(generator, WRITES)  # 0.4.0 rejects a script without a statement
+        sql = generate(generator, WRITES)
         try:
             loaded = load_migrations({"one": sql})
         except aioraft.ConfigError as error:
             yield sql, error
         else:
-            [migration] = getattr(loaded, "migrations", loaded)
+            [migration] = loaded.migrations
             yield sql, (migration.digest, migration.command)
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from aioraft import _core
-from tests.upgrade.releases import FORMER, FORMER_FORMAT, THIS
+from tests.upgrade.releases import FORMER, THIS
 from tests.upgrade.scripted import NODES
 
 pytestmark = pytest.mark.asyncio
@@ -29,7 +29,7 @@ async def test_r3_the_first_job_in_a_group_raises_the_format_and_keeps_the_way_b
     await run(1, f"await {desk}.put(Order(count=1))")
     for node in NODES:
         assert await run(node, f"await {desk}.size()") == 1
-        assert _core.inspect(str(run.folder / str(node)))["format"] == FORMER_FORMAT
+        assert _core.inspect(str(run.folder / str(node)))["format"] == 7
     await run.roll(FORMER)
     for node in NODES:
         assert await run(node, f"await {desk}.put(Order(count=2)), await {desk}.size()") == [None, 1 + node]

@@ -17,7 +17,7 @@ from aioraft._binding._cluster._endpoint_file import EndpointFile
 from aioraft.objects import Dict, Queue
 from tests.support.processes import DEADLINE_S, reserved_addresses
 from tests.support.waiting import until
-from tests.upgrade.releases import FORMER, FORMER_FORMAT, THIS, environment_of
+from tests.upgrade.releases import FORMER, THIS, environment_of
 from tests.upgrade.scripted import NODES
 from tests.upgrade.upgraded_worker import SHOP, order_of
 
@@ -188,7 +188,7 @@ async def test_a_program_is_upgraded_and_goes_back_under_load(tmp_path, kills):
         await check_ledger(processes)
         for name in ("former client", "new client", *processes.members):  # without nodes, a client closes slowly
             await processes.stop(name)
-        assert max(processes.formats()) <= FORMER_FORMAT
+        assert max(processes.formats()) <= 7  # only a version upgrade needs format 8
 
 
 async def check_orders(workers):
