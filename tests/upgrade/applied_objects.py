@@ -35,18 +35,17 @@ def random_command(rng, index):
 
 
 def main(path, part):
-    machine, rng = (
-        Objects({"keys": Dict[int](), "list": List[int](), "jobs": Queue[int](attempts=3)}),
-        random.Random(part),
-    )
+    objects = {"keys": Dict[int](), "list": List[int](), "jobs": Queue[int](attempts=3)}
+    machine = Objects(objects)
+    rng = random.Random(part)
     if part:
         machine.restore(iter(pickle.loads(path.read_bytes())))
     for index in range(part * PART_ENTRIES + 1, (part + 1) * PART_ENTRIES + 1):
         print(machine.apply(aioraft.Entry(index, 1, random_command(rng, index), index // 50, kind=OBJECT)))
-        for target in machine.targets.values():
+        for target in objects.values():
             tables = {name: getattr(target, name) for name in target._schema().tables}
             print(target._alarm, {name: table._digest() for name, table in tables.items() if table})
-    print(list(machine.targets["keys"]._items), list(machine.targets["jobs"]._failed))
+    print(list(objects["keys"]._items), list(objects["jobs"]._failed))
     path.write_bytes(pickle.dumps(list(machine.snapshot())))
 
 
