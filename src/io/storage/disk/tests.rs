@@ -152,6 +152,18 @@ fn the_directory_is_locked_by_one_node_at_a_time() {
     open_small(dir.path());
 }
 
+/// Releases up to 0.6.0 lock the directory with fs2.
+#[test]
+fn the_lock_of_a_directory_excludes_that_of_an_earlier_release_both_ways() {
+    let dir = tempfile::tempdir().unwrap();
+    let opened = open_small(dir.path());
+    let earlier = fs::File::options().write(true).open(dir.path().join("LOCK")).unwrap();
+    fs2::FileExt::try_lock_exclusive(&earlier).unwrap_err();
+    drop(opened);
+    fs2::FileExt::try_lock_exclusive(&earlier).unwrap();
+    assert!(matches!(open_error(dir.path()), StorageError::Locked { .. }));
+}
+
 #[test]
 fn a_newer_format_is_refused() {
     let dir = tempfile::tempdir().unwrap();
