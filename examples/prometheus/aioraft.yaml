@@ -66,16 +66,7 @@ groups:
         annotations: {summary: "No member's retained log covers log_retention. Take a backup now; the nodes' log output has the cause."}
       - alert: RaftCertificateExpires
         # A short-lived certificate always expires within 7 days. Only its node knows its lifetime, and warns in the last 30 %.
-        # Nodes before 0.6.0 do not export that warning. For them, the last clause estimates the lifetime once it has seen a renewal.
-        expr: >
-          aioraft_certificates_expire_timestamp_seconds - time() < 7 * 86400
-          unless aioraft_certificates_warning == 0
-          unless (
-            aioraft_certificates_expire_timestamp_seconds - time()
-              > 0.3 * max_over_time((aioraft_certificates_expire_timestamp_seconds - time())[15d:5m])
-            and changes(aioraft_certificates_expire_timestamp_seconds[15d]) > 0
-            unless aioraft_certificates_warning
-          )
+        expr: aioraft_certificates_expire_timestamp_seconds - time() < 7 * 86400 unless aioraft_certificates_warning == 0
         for: 5m
         annotations: {summary: "A certificate expires soon, or its renewal is unusable: `aioraft status` shows which. Replace the files: docs/operations/security.md."}
       - alert: RaftDiskIsSlow # the limit is half of Config.election_timeout, in seconds

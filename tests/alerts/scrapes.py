@@ -118,7 +118,3 @@ class Scrapes:
         warning_period = min(30 * DAY, 0.3 * lifetime)
         self.set(node, "certificates_expire_timestamp_seconds", expiry)
         self.set(node, "certificates_warning", lambda now: int(expiry(now) - now <= warning_period))
-
-    def run_0_5_0(self, node: int) -> None:
-        """Remove the series that release 0.5.0 lacks."""
-        self.hide(node, prefixes=("certificates_warning",))

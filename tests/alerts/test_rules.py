@@ -202,12 +202,11 @@ def certificates_only():
     return scrapes
 
 
-def renewed(lifetime, *, first, last=None):
+def renewed(lifetime, *, first):
     """Return the expiry of certificates that are renewed after two thirds of their lifetime, as by cert-manager."""
     period = lifetime * 2 // 3
 
     def expiry(now):
-        now = now if last is None else min(now, last)
         return now - (now - first) % period + lifetime
 
     return expiry
@@ -246,33 +245,8 @@ def test_a_certificate_that_is_not_renewed_raises_the_alert_in_time(check, lifet
     )
 
 
-@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
-def test_a_90_day_certificate_of_a_0_5_0_node_raises_the_alert_a_week_ahead(check, restarts):
-    scrapes = Scrapes()
-    stop_renewing(scrapes)
-    scrapes.run_0_5_0(2)
-    if restarts:
-        scrapes.hide(2, START - 10 * MINUTE, START - 2 * MINUTE)
-    check(scrapes, nothing_has_fired(START), is_firing(START + 6 * MINUTE, "RaftCertificateExpires", {"node": "2"}))
-
-
-@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
-def test_short_lived_certificates_of_a_0_5_0_node_raise_the_alert_only_when_renewals_end(check, restarts):
-    """The first renewal comes before the alert's delay has passed, and the last one two hours later."""
-    lifetime = 3 * HOUR
-    last_renewal = 2 * HOUR + 3 * MINUTE
-    due = last_renewal + lifetime * 7 // 10
-    scrapes = certificates_only()
-    scrapes.use_certificates(1, lifetime=lifetime, expiry=renewed(lifetime, first=3 * MINUTE))
-    scrapes.use_certificates(2, lifetime=lifetime, expiry=renewed(lifetime, first=3 * MINUTE, last=last_renewal))
-    scrapes.run_0_5_0(2)
-    if restarts:
-        scrapes.hide(2, due - 10 * MINUTE, due - 2 * MINUTE)
-    check(scrapes, nothing_has_fired(due), is_firing(due + 8 * MINUTE, "RaftCertificateExpires", {"node": "2"}))
-
-
 def test_a_warning_about_a_fresh_short_lived_certificate_raises_the_alert(check):
-    """Its CA may be about to expire, for example. The estimate for older nodes must not hide that."""
+    """Its CA may be about to expire, for example."""
     scrapes = certificates_only()
     scrapes.use_certificates(2, lifetime=DAY, expiry=renewed(DAY, first=10 * MINUTE))
     scrapes.set(2, "certificates_warning", constant(1), START)
