@@ -47,6 +47,8 @@ struct Tool {
     version: u8,
     /// The role from its handshake, which limits its requests.
     role: Role,
+    /// Set for a joining node whose release is too old.
+    release_refusal: Option<Refusal>,
     /// The number of requests that were read and whose answers are not written yet.
     in_flight: Cell<usize>,
     has_sent_request: Cell<bool>,
@@ -109,6 +111,10 @@ pub(in crate::transport) fn admit(
         peers.tasks.spawn(async move { send_refusal(&mut stream, &refusal).await });
         return;
     }
+    let release_refusal = handshake.hello.check_release().err();
+    if let Some(refusal) = &release_refusal {
+        peers.log_tool_refusal(from, refusal);
+    }
     tracing::debug!(node = peers.me, %from, rights = ?handshake.rights, "an admin client connected");
     let number = peers.services.tools.last_connection_number.get() + 1;
     peers.services.tools.last_connection_number.set(number);
@@ -116,6 +122,7 @@ pub(in crate::transport) fn admit(
         number,
         version: handshake.version,
         role: handshake.hello.role,
+        release_refusal,
         in_flight: Cell::new(0),
         has_sent_request: Cell::new(false),
         answers: RefCell::default(),
@@ -251,6 +258,14 @@ impl Tool {
         request.timeout_ms = request.timeout_ms.min(timeout_max_ms);
         self.active_at.set(Instant::now());
         self.in_flight.set(self.in_flight.get() + 1);
+        if let Some(refusal) = &self.release_refusal
+            && let Some(AdminOperation::Join(join)) = &request.ask
+            && let Some(problem) = join.refusal_for_release(refusal)
+        {
+            let response = Response { number: request.number, answer: Some(Answer::Problem(problem)) };
+            peers.services.tools.answer(self.number, &response);
+            return Ok(());
+        }
         self.has_sent_request.set(true);
         peers.events.push(NetworkEvent::ToolRequest { connection: self.number, request }, body.len());
         Ok(())

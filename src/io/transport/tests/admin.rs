@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
+use crate::messages::Release;
+use crate::messages::admin::Join;
 use crate::messages::admin::{
     AdminOperation, AdminRequest, Answer, MemberChanges, Problem, ProblemKind, REQUEST_BYTES_MAX, Response, Status,
     decode_response, encode_request,
@@ -326,21 +328,54 @@ async fn join_thread<T: Send + 'static>(thread: thread::JoinHandle<T>) -> T {
     with_deadline("a thread", tokio::task::spawn_blocking(move || thread.join().unwrap())).await.unwrap()
 }
 
+/// Sends `operation` to a node that answers the handshake as a release before 0.6.0, and then closes the connection.
+async fn ask_old_node(role: Role, operation: AdminOperation) -> CallError {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let caller = ask(listener.local_addr().unwrap().to_string(), operation, DEADLINE);
+    let mut node = RawConnection(listener.accept().await.unwrap().0);
+    node.read_frame(HANDSHAKE_FORMAT).await;
+    let welcome = HandshakeOffer::new(Hello { role, release: Release::UNKNOWN, ..hello(1, 0, 1) });
+    node.write(&encode_offer(FrameKind::Welcome, &welcome).unwrap()).await;
+    node.0.shutdown().await.unwrap();
+    join_thread(caller).await.unwrap_err()
+}
+
+fn join_at(address: &str) -> AdminOperation {
+    AdminOperation::Join(Join { address: address.into(), ..Join::default() })
+}
+
 #[test]
-fn r1_a_tool_or_joining_node_refuses_a_node_before_the_previous_release() {
+fn r1_a_tool_refuses_a_node_before_the_previous_release() {
     run(async {
-        for (role, operation) in
-            [(Role::Join, AdminOperation::Join(Default::default())), (Role::Admin, AdminOperation::Status(()))]
-        {
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let caller = ask(listener.local_addr().unwrap().to_string(), operation, DEADLINE);
-            let (mut node, _) = listener.accept().await.unwrap();
-            let welcome =
-                HandshakeOffer::new(Hello { role, release: crate::messages::Release::UNKNOWN, ..hello(1, 0, 1) });
-            node.write_all(&encode_offer(FrameKind::Welcome, &welcome).unwrap()).await.unwrap();
-            let Err(CallError::Refused(refusal)) = join_thread(caller).await else { panic!("it is not refused") };
-            assert_eq!(refusal.code, RefusalCode::Version);
+        let error = ask_old_node(Role::Admin, AdminOperation::Status(())).await;
+        assert!(matches!(&error, CallError::Refused(refusal) if refusal.code == RefusalCode::Version), "{error}");
+    });
+}
+
+#[test]
+fn r1_a_new_node_does_not_join_an_old_cluster_but_learns_that_it_exists() {
+    run(async {
+        let error = ask_old_node(Role::Join, join_at("new:1")).await;
+        assert!(matches!(&error, CallError::Problem(problem) if problem.kind() == ProblemKind::Refused), "{error}");
+        let error = ask_old_node(Role::Join, join_at("")).await;
+        assert!(matches!(error, CallError::Lost(_)), "the question must be sent: {error}");
+    });
+}
+
+#[test]
+fn r1_an_old_node_does_not_join_but_learns_that_the_cluster_exists() {
+    run(async {
+        let mut node = NodeConfig::new(1).node();
+        let old = Hello { role: Role::Join, release: Release::UNKNOWN, ..tool() };
+        let (mut joining, ..) = RawConnection::handshake_with(&node, old).await;
+        for (number, address) in [(1, "old:1"), (2, "")] {
+            let request = AdminRequest { number, timeout_ms: 5000, ask: Some(join_at(address)) };
+            joining.write(&encode_request(&request).unwrap()).await;
         }
+        let Some(Answer::Problem(problem)) = joining.response().await.answer else { panic!("it is not refused") };
+        assert_eq!(problem.kind(), ProblemKind::Refused);
+        assert!(problem.reason.contains("upgrade it"), "{}", problem.reason);
+        assert_eq!(node.next_tool_request().await.1.number, 2, "only the question reaches the node");
     });
 }
 

@@ -1,4 +1,4 @@
-"""The switch of a former release's objects, and its clients. tests/upgrade does this with that release itself."""
+"""The switch of a former release's objects, and its clients."""
 
 import asyncio
 from typing import Any
