@@ -19,6 +19,7 @@ import pytest
 import aioraft
 from aioraft.objects import Dict
 from aioraft.objects._session._polling import Poll
+from aioraft.objects._wire._feature_levels import GATE_LEVEL, since_level
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from tests.support.machines import Adder, Kept, Stopping
@@ -96,10 +97,16 @@ async def test_a_client_opens_a_group_when_the_only_node_that_it_was_given_is_do
             assert await lobby.state.say("hello") == 1
 
 
+class Counts(Dict[int]):
+    @aioraft.objects.command
+    @since_level(GATE_LEVEL + 1)
+    def added_later(self) -> None:
+        pass
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("command", ["increment", "delete_prefix"])
 async def test_a_new_command_waits_for_a_member_of_an_older_release_that_is_down(
-    raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch, command: str
+    raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Rule R1. The error names the member, also if the deadline passes while the client asks once more."""
     ask = Poll.next
@@ -110,16 +117,14 @@ async def test_a_new_command_waits_for_a_member_of_an_older_release_that_is_down
         return await ask(poll, *arguments)
 
     monkeypatch.setattr("aioraft.objects._replica_context.ObjectContext.nodes_below", lambda node, level: [3])
-    # These commands are older than the registry, so every member knows them for a registered object.
-    monkeypatch.setattr("aioraft.objects._evolution._rollout._registrar.Registrar.may_register", lambda *_: False)
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
-        groups_of(cluster.nodes, "counts", Dict[int])
+        groups_of(cluster.nodes, "counts", Counts)
         await cluster.crash(3)
-        counts = (await client.groups("counts", Dict[int]).open("a", timeout=DEADLINE_S)).state
+        counts = (await client.groups("counts", Counts).open("a", timeout=DEADLINE_S)).state
         await counts.put("hits", 1, timeout=DEADLINE_S)
         monkeypatch.setattr(Poll, "next", answer_only_once)
         with pytest.raises(aioraft.NotCommittedError, match="not known to node 3"):
-            await getattr(counts, command)("hits", timeout=DEADLINE_S)
+            await counts.added_later(timeout=DEADLINE_S)
 
 
 async def test_a_client_learns_that_a_group_was_removed(raft_cluster: RaftCluster) -> None:

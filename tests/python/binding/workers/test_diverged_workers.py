@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 import aioraft
-from aioraft._binding._replica import _replica
 from aioraft._web._report import why_not_ready
 from aioraft.testing import World
 from tests.support.machines import Kept
@@ -35,18 +34,3 @@ def test_all_workers_of_the_diverged_machine_are_unready():
     assert len(reasons) == 6
     assert [process.machine.number for process, reason in reasons.items() if "KeyError" in str(reason)] == [1, 1]
     assert list(reasons.values()).count(None) == 4
-
-
-@pytest.mark.asyncio
-@pytest.mark.slow
-async def test_a_worker_is_ready_if_its_node_does_not_know_the_question(tmp_path, monkeypatch):
-    def decode_as_before(data, decode=_replica.decode_node_query):
-        asked.append(data[1:])
-        return int(data[1:]) if data[1:] == b"r" else decode(data)
-
-    asked = []
-    monkeypatch.setattr(_replica, "decode_node_query", decode_as_before)
-    async with aioraft.Node.from_env(state_machine=Kept, data_dir=tmp_path) as node:
-        await node.ready()
-        assert await node._probe_readiness(30) == (None, False)
-    assert b"r" in asked

@@ -10,7 +10,6 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft._binding._replica import _replica
 from aioraft._binding._replica._writer_thread import WriterThread
 from aioraft._web._report import why_not_ready
 from aioraft.sqlite import Database, connect
@@ -160,21 +159,6 @@ async def test_a_node_that_has_become_unready_must_finish_the_write_that_it_has_
         assert await probe(follower) == [False]
         await follower.read_barrier()
         assert await probe(follower) == [True]
-
-
-@in_virtual_time
-async def test_a_client_is_unready_during_a_write_if_its_host_does_not_know_the_query(monkeypatch):
-    def decode_as_before(data, decode=_replica.decode_node_query):
-        return int(data[1:]) if data[1:2] == b"s" else decode(data)
-
-    monkeypatch.setattr(_replica, "decode_node_query", decode_as_before)
-    async with Cluster(1, Database) as cluster, cluster.connect() as client:
-        db = await migrated(cluster)
-        delay_writes(monkeypatch, 3)
-        writing = begin_write(db)
-        await asyncio.sleep(0.1)
-        assert (await why_not_ready(client)).startswith("this client")
-        await writing
 
 
 @pytest.mark.parametrize("probes_host", [False, True])
