@@ -99,7 +99,7 @@ async def test_a_client_opens_a_group_when_the_only_node_that_it_was_given_is_do
 
 class Counts(Dict[int]):
     @aioraft.objects.command
-    @since_level(GATE_LEVEL + 1)
+    @since_level(GATE_LEVEL)
     def added_later(self) -> None:
         pass
 
