@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import collections
 import dataclasses
 import itertools
 import time
+from collections.abc import Iterator
 
 import aiohttp
 
@@ -74,7 +76,8 @@ class LoadBalancer:
         self.dropped: list[Response] = []
         """The requests that a server did not answer, although it counted as ready."""
         self._probing: dict[Backend, asyncio.Task[None]] = {}
-        self._turns = itertools.count()
+        self._turns: dict[str, Iterator[int]] = collections.defaultdict(itertools.count)
+        """One rotation for each route. With a shared one, three writers in step would each reach only one of three servers."""
 
     @property
     def ready(self) -> list[Backend]:
@@ -91,9 +94,10 @@ class LoadBalancer:
 
     async def request(self, method: str, path: str, body: str | None = None) -> Response:
         """Send a request to the next ready server. Retry it only if that server does not answer at all."""
+        turns = self._turns[path.rpartition("/")[0]]
         while True:
             await until(lambda: bool(self.ready), "any server is ready")
-            backend = self.ready[next(self._turns) % len(self.ready)]
+            backend = self.ready[next(turns) % len(self.ready)]
             response = await backend.request(method, path, body)
             if response.status is not None:
                 return response
