@@ -226,6 +226,8 @@ pub enum Mutant {
     ClientRetriesInNextSession,
     /// A client continues its session in a recovered cluster (rule N1).
     ClientIgnoresRecovery,
+    /// A client takes every cluster of the same name for its own (rule M11).
+    ClientUsesAnyCluster,
     /// All commands with the same idempotency key are applied, not only the first.
     ForgetKeys,
     /// The fence of a command is checked when it is proposed, not at its entry (rule L5).
@@ -326,7 +328,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 148] = [
+    pub const ALL: [Self; 149] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -421,6 +423,7 @@ impl Mutant {
         Self::ClientCloseMeansNotCommitted,
         Self::ClientRetriesInNextSession,
         Self::ClientIgnoresRecovery,
+        Self::ClientUsesAnyCluster,
         Self::ForgetKeys,
         Self::FenceCheckedEarly,
         Self::PresenceNeverReturns,

@@ -213,6 +213,34 @@ fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
     }
 }
 
+/// Runs plans of one kind, which must pass, and must show each of these bugs as a second cluster.
+fn assert_one_cluster(is_chosen: fn(&Plan) -> bool, bugs: &[Mutant]) {
+    let plans = || (1..).map(Plan::new).filter(is_chosen);
+    on_all_processors(plans().take(rounds(2, 200)), |plan| {
+        let violation = run(&plan, false).violation;
+        assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
+    });
+    for mutant in bugs {
+        set_mutant(Some(*mutant));
+        let mut violations = plans().take(10).filter_map(|plan| run(&plan, false).violation);
+        let is_found = violations.any(|violation| violation.checker == "there is one cluster");
+        set_mutant(None);
+        assert!(is_found, "{mutant:?}");
+    }
+}
+
+#[test]
+fn m5_a_first_node_that_has_lost_its_disk_bootstraps_no_second_cluster() {
+    let bugs = [Mutant::BootstrapBesideCluster, Mutant::BootstrapWithoutListening];
+    assert_one_cluster(|plan| plan.loses_first_disk, &bugs);
+}
+
+#[test]
+fn m11_clients_do_not_use_another_cluster_at_their_addresses() {
+    let has_foreign_cluster = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, Fault::ForeignCluster(_)));
+    assert_one_cluster(has_foreign_cluster, &[Mutant::ClientUsesAnyCluster]);
+}
+
 #[test]
 fn m10_members_find_each_other_through_their_seed_after_their_addresses_have_changed() {
     let plans = || (1..).map(Plan::new).filter(|plan| plan.has_shared_seed);

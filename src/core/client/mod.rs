@@ -12,7 +12,7 @@
 //! | `answers` | handles the host's answers |
 //! | `hibernation` | ends the session of an unused group, and opens the next one |
 //! | `failover` | a worker uses other members while its own node cannot serve it |
-//! | `own_cluster` | skips the nodes of another cluster that has the same name |
+//! | `own_cluster` | skips the nodes of another cluster that has the same name, and follows a restored one |
 //! | `running_queries` | stays at the host that is running one of this client's queries |
 //! | `leaderless` | defers proposals while the host knows no leader |
 //! | `first_command` | keeps the commands for a newly added state machine while the host would hold them |

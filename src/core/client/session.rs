@@ -14,6 +14,7 @@ use super::hibernation::Hibernation;
 use super::hosts::Hosts;
 use super::in_flight::InFlight;
 use super::link::{Connection, DialError, Link, LinkEvent, LinkId, Links, ReachedNode};
+use super::own_cluster::OwnCluster;
 use super::proposals::{PendingProposal, Proposals};
 use super::settings::ClientSettings;
 use super::status::ClientStatus;
@@ -49,8 +50,7 @@ pub struct Client<C> {
     pub(super) failover: Failover,
     pub(super) links: Links<C>,
     pub(super) hosts: Hosts,
-    /// The lineage of the cluster that this client uses; `None` until it has reached one.
-    pub(super) own_lineage: Option<u128>,
+    pub(super) cluster: OwnCluster,
     pub(super) proposals: Proposals,
     pub(super) calls: Calls,
     pub(super) deliveries: Deliveries,
@@ -85,8 +85,6 @@ pub(super) struct SessionState {
     pub outlives_client: bool,
     /// The highest number of the cluster's recoveries that a host has reported.
     pub recoveries: u64,
-    /// The lineage of the last host that has reported that number.
-    pub lineage: u128,
 }
 
 /// The state of a client's failed attempts to reach a node.
@@ -112,7 +110,7 @@ impl<C: Connection> Client<C> {
         });
         Self {
             hosts: Hosts::new(settings.addresses.clone(), seed, now.uptime),
-            own_lineage: None,
+            cluster: OwnCluster::default(),
             settings,
             status: ClientStatus::default(),
             session: SessionState::default(),
@@ -387,6 +385,11 @@ impl<C: Connection> Client<C> {
 
     /// Explains why there is no answer, for the error of a call that times out now.
     fn obstacle(&self) -> String {
+        if self.links.host.is_none()
+            && let Some(obstacle) = self.cluster.obstacle()
+        {
+            return obstacle;
+        }
         let no_session =
             |link: &Link<C>| format!("node {} has opened no session yet: is there a leader?", link.host.id);
         match (&self.links.host, &self.failures.last_error) {
@@ -494,14 +497,15 @@ impl<C: Connection> Client<C> {
 
     /// Call this before each round of a group's client. `home` returns the status of the node or client that has opened
     /// the group. That one knows the current nodes, which may all have been replaced while this client was hibernating.
-    /// A worker's group also takes its failover targets from there.
+    /// A worker's group also takes its failover targets from there. Every group is in the same cluster as its home.
     pub fn learn_addresses<S: std::ops::Deref<Target = Status>>(&mut self, home: impl FnOnce() -> S) {
         let is_lost =
             self.hosts.has_any_failed() && self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement());
-        if !is_lost && !self.settings.addresses.iter().any(Address::is_local) {
+        if !is_lost && self.cluster.is_known() && !self.settings.addresses.iter().any(Address::is_local) {
             return;
         }
         let home = home();
+        self.cluster.set_home(home.lineage);
         if let Some(targets) = &home.failover_targets {
             self.set_failover_targets(targets);
         }
@@ -558,8 +562,10 @@ impl<C: Connection> Client<C> {
         let Some(address) = self.links.dialling.take() else { return };
         let now = self.now;
         // A worker uses no node of another cluster, and none but its own once the cluster has refused that.
-        let why_unfit = |reached| self.why_unfit(&address, reached).or_else(|| self.why_foreign(&address, reached));
-        if let Some(reason) = dialled.as_ref().ok().and_then(|(reached, _)| why_unfit(reached)) {
+        if let Ok((reached, _)) = &dialled
+            && let Some(reason) =
+                self.why_unfit(&address, reached).or_else(|| self.check_cluster(&address, reached).err())
+        {
             return self.handle_dial_failure(&address, reason, now);
         }
         let hung_host = self.links.host.as_ref().filter(|link| link.host.health.is_hung).map(|link| link.host.id);
@@ -574,10 +580,13 @@ impl<C: Connection> Client<C> {
                 self.handle_dial_failure(&address, "it is the node whose application is stalled", now);
             }
             Ok((mut reached, connection)) => {
+                self.enter_cluster(&address, &reached);
+                if self.fatal.is_some() {
+                    return;
+                }
                 self.hosts.add_addresses([address.clone()]);
-                self.note_cluster(&address, &reached);
                 // This ends the session if the cluster was recovered since the session was opened.
-                self.check_recoveries(reached.recoveries, reached.lineage);
+                self.check_recoveries(reached.recoveries);
                 self.note_machine(&mut reached.machine);
                 let mut link = Link::new(reached, connection, address, self.settings.silence_timeout, now);
                 // This requests the session, or first has a worker test the node with a query.

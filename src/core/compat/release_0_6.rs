@@ -24,6 +24,9 @@ pub fn reply_for(client: Capabilities, reply: Reply<'_>) -> Reply<'_> {
         {
             Reply::NoGroup { problem: ReadFailure::Elsewhere, reason, addresses }
         }
+        Reply::Open { session, applied, payload_bytes_max, .. } if !client.has(Capability::SessionLineage) => {
+            Reply::Open { session, applied, payload_bytes_max, lineage: 0 }
+        }
         reply => reply,
     }
 }

@@ -46,15 +46,18 @@ impl fmt::Display for Release {
 pub enum Capability {
     /// It sends and reads [`ReadFailure::NoReplica`](super::client::ReadFailure::NoReplica).
     NoReplicaCode,
+    /// It sends and reads the `lineage` of [`Reply::Open`](super::client::Reply::Open).
+    SessionLineage,
 }
 
 impl Capability {
-    const ALL: [Self; 1] = [Self::NoReplicaCode];
+    const ALL: [Self; 2] = [Self::NoReplicaCode, Self::SessionLineage];
 
     /// The name on the wire. It never changes, and has no spaces.
     fn name(self) -> &'static str {
         match self {
             Self::NoReplicaCode => "no-replica-code",
+            Self::SessionLineage => "session-lineage",
         }
     }
 }

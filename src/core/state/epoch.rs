@@ -32,6 +32,10 @@ const NS_PER_ENTRY_BITS: u32 = 14;
 /// How many entries a lost log may have beyond the last known one, even if the index of the date is lower.
 pub const LOST_ENTRIES: u64 = 1 << 24;
 
+/// How many epochs a restore adds to those of its backup: the original cluster may have been recovered since. So a
+/// cluster with a lower epoch was never restored.
+pub const ADDED_BY_RESTORE: u64 = 4;
+
 /// The epoch to which a term belongs.
 pub fn of_term(term: u64) -> u64 {
     (term >> TERM_BITS) & EPOCH_MAX

@@ -12,6 +12,7 @@
 //! | [`persister`] | the persist thread, which writes the log |
 //! | [`captures`] | the threads that write snapshots |
 //! | `work_mark` | whether the process of an earlier run still works under locks |
+//! | [`second_cluster_mark`] | keeps a node that has stopped as a second cluster from starting again |
 //! | [`inspect`] | reports what a data directory contains, without a node |
 //! | [`state_machine_traces`] | finds what a state machine has left in a data directory |
 //! | [`recover`] | continues a cluster that has lost its majority for good, from one data directory |
@@ -30,6 +31,7 @@ pub mod point_in_time;
 pub mod recover;
 pub mod replay;
 pub mod restore;
+pub mod second_cluster_mark;
 pub mod start;
 pub mod state_machine_traces;
 #[cfg(test)]

@@ -27,6 +27,7 @@ use super::clock;
 use super::faults::FaultFilter;
 use super::options::NodeOptions;
 use super::persister::{Persister, PersisterEnd};
+use super::second_cluster_mark;
 use super::start::{self, ListenGuard, Resumed, StartError, Started};
 use crate::app_channel::measures::Refusals;
 use crate::app_channel::{AppChannel, Completion, Exclusion, Fatal, PeerTraffic};
@@ -310,6 +311,10 @@ impl Driver {
                 Ok(Err(Stop::Ended(ended))) => {
                     self.node.handle_exclusion(ended, &self.network);
                     break Some(Fatal { exclusion: Some(ended), ..Fatal::new(ended.to_string()) });
+                }
+                Ok(Err(Stop::Fault(fault))) => {
+                    second_cluster_mark::record(self.options.data_dir.as_deref(), &fault);
+                    break Some(Stop::Fault(fault).into());
                 }
                 Ok(Err(stop)) => break Some(stop.into()),
                 Err(panic) => break Some(self.panic_reason(panic.as_ref()).into()),

@@ -132,6 +132,7 @@ impl World {
             Fault::LoseQuorum { survivor } => self.lose_quorum(survivor),
             Fault::Move { machine, down } => self.move_node(machine, down),
             Fault::MoveAll { down } => self.move_all(down),
+            Fault::ForeignCluster(foreign) => self.start_foreign_cluster(foreign),
             Fault::Readdress { swaps, down } => self.readdress(swaps, down),
         }
     }

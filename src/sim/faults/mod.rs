@@ -9,6 +9,7 @@
 //! | `addresses` | nodes that get other addresses, and find each other through their seed |
 //! | `quorum_loss` | a majority that is lost permanently, and `aioraft recover` |
 //! | `clones` | two clones of one node that different peers admit |
+//! | `other_clusters` | a lost first disk, and an unrelated cluster at the addresses of clients |
 //! | `damage` | synced data that is damaged on a minority of the machines |
 //! | `slow_moves` | groups that are slow to move while machines are shut down |
 
@@ -19,5 +20,6 @@ mod duplicates;
 pub(super) mod gray_failures;
 mod inject;
 pub(super) mod membership;
+pub(super) mod other_clusters;
 pub(super) mod quorum_loss;
 mod slow_moves;

@@ -1,6 +1,6 @@
 //! The nodes of real applications.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use prost::Message as _;
@@ -16,7 +16,7 @@ use crate::engine::{GroupId, MAIN_LOG};
 use crate::messages::client::Reply;
 use crate::node::application::channels::{AppChannelService, AppChannels};
 use crate::node::identity::node_record::{self, NodeRecord, StartNonces};
-use crate::node::{APPLY_BATCH_BYTES, Node, Output, Replica};
+use crate::node::{APPLY_BATCH_BYTES, BootstrapGuard, Node, Output, Replica};
 use crate::world::World;
 use crate::world::disk::Disk;
 use crate::world::machine::{Process, StorageImage};
@@ -29,6 +29,8 @@ const LOG_FILE: &str = "log";
 
 /// What a process has if its application is a real one.
 pub struct HostedNode {
+    /// The real directory that stands for its simulated disk.
+    pub data_dir: Option<PathBuf>,
     pub app_channels: AppChannels,
     pub dispatch: tracing::Dispatch,
     pub(super) owner: Owner,
@@ -137,14 +139,13 @@ impl World {
         marks.push((owner, app_channel.work_mark.get_or_init(|| Arc::downgrade(&work_mark)).clone()));
 
         let replica = Replica::new(engine, app_channel.results.clone(), APPLY_BATCH_BYTES);
-        let mut node = Node::new(
-            options.node_settings(),
-            replica,
-            app_channel.cursor.clone(),
-            groups,
-            members,
-            self.clock_reading(pid.machine),
-        );
+        let mut settings = options.node_settings();
+        // There is nothing to listen for before the world's first cluster, and tests need not spend that time.
+        if settings.bootstrap_guard == BootstrapGuard::ListensFirst && self.bootstrap.stages == 0 {
+            settings.bootstrap_guard = BootstrapGuard::NoWait;
+        }
+        let mut node =
+            Node::new(settings, replica, app_channel.cursor.clone(), groups, members, self.clock_reading(pid.machine));
         node.handle_disk_usage(0, u64::MAX);
         let mut process =
             Process::new(pid, options, node, (writer, reader), app_channel.cursor.clone(), app_channel.results.clone());
@@ -158,6 +159,7 @@ impl World {
             owner,
             keepalives,
             injected: Injected::of(options),
+            data_dir: options.data_dir.clone(),
             _work_mark: work_mark,
         });
         process.serve_app_channels(|mut service| service.publish_status());

@@ -74,6 +74,7 @@ impl Plan {
             has_install_faults: false,
             has_change_faults: false,
             has_names: false,
+            loses_first_disk: false,
             has_shared_seed: false,
             has_duplicates: false,
             has_short_read_deadlines: false,

@@ -12,7 +12,7 @@ use crate::world::clock::{MS, SECOND, Time};
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 47;
+pub const EDITION: u32 = 48;
 
 /// In most runs, all clients together make about this many calls per second, because more calls would leave less time
 /// for other seeds.
@@ -276,6 +276,13 @@ impl Plan {
         {
             plan = plain(*pick(&mut rng, &[3, 5, 5]));
             plan.draw_damage(&mut rng);
+        } else if let Some(mut rng) = rare(48, 0xf1, 60) {
+            plan = plain(3);
+            plan.draw_lost_first_disk(&mut rng);
+        } else if let Some(mut rng) = rare(48, 0xf2, 4)
+            && plan.remotes > 0
+        {
+            plan.draw_foreign_clusters(&mut rng);
         }
         if let Some(mut rng) = rare(47, 0xe2, 3) {
             plan.draw_remote_clocks(&mut rng);
@@ -360,6 +367,7 @@ mod tests {
         assert_eq!(drawn(45), 0xef4be83db4164294);
         assert_eq!(drawn(46), 0x5390bb54e97a7db1);
         assert_eq!(drawn(47), 0xb21cfcff495d4dea);
-        assert_eq!(EDITION, 47, "a new edition needs a line of its own here");
+        assert_eq!(drawn(48), 0);
+        assert_eq!(EDITION, 48, "a new edition needs a line of its own here");
     }
 }

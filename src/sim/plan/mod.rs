@@ -115,6 +115,8 @@ pub struct Plan {
     pub has_change_faults: bool,
     /// Whether the initial members have names, and other nodes join by name ([`PlannedChange::JoinByName`]).
     pub has_names: bool,
+    /// Whether the only initial member, which has no name, loses its disk after the cluster has grown.
+    pub loses_first_disk: bool,
     /// Whether all nodes have one seed, which resolves to all machines.
     pub has_shared_seed: bool,
     /// Whether there are faults that repeat old messages, so that processes must keep those.

@@ -53,6 +53,8 @@ struct Socket {
 pub(crate) struct RemoteConnection {
     /// The machine at the other end.
     pub machine: MachineId,
+    /// Whether a node of another cluster has answered at that machine's address.
+    pub is_foreign: bool,
     socket: Rc<RefCell<Socket>>,
     unsent: Vec<u8>,
     /// The frame that the client is handling.
@@ -60,6 +62,10 @@ pub(crate) struct RemoteConnection {
 }
 
 impl RemoteConnection {
+    fn new(machine: MachineId, socket: Rc<RefCell<Socket>>) -> Self {
+        Self { machine, is_foreign: false, socket, unsent: Vec::new(), frame: Vec::new() }
+    }
+
     /// What a read would find now.
     pub fn event(&self) -> Option<LinkEvent> {
         let socket = self.socket.borrow();
@@ -112,6 +118,16 @@ impl World {
     ) -> Option<Result<(ReachedNode, RemoteConnection), DialError>> {
         let refused = |reason: &str| Some(Err(DialError { reason: reason.to_owned(), is_misconfiguration: false }));
         let Some(machine) = self.machine_at(remote, address) else { return refused("no process listens there") };
+        if let Some(reached) = self.foreign_node_at(machine) {
+            // A client that has not reached a cluster yet can recognize another one only by its name.
+            if !self.callers.remotes.all[remote].running.as_ref().is_some_and(|running| running.knows_cluster()) {
+                return refused("no process listens there");
+            }
+            return Some(Ok((
+                reached,
+                RemoteConnection { is_foreign: true, ..RemoteConnection::new(machine, Rc::default()) },
+            )));
+        }
         let machine_state = &self.machines[machine];
         let is_partitioned = self.callers.remotes.all[remote].partitioned_until > self.now
             || self.machine_of_remote(remote).is_some_and(|own| self.network.has_partition(own, machine));
@@ -140,7 +156,7 @@ impl World {
         self.trace.note(self.now, &[32, remote as u64, machine as u64], || {
             format!("remote {remote}: connection {connection} to machine {machine}, with a lag of {} ms", lag / MS)
         });
-        Some(Ok((reached, RemoteConnection { machine, socket, unsent: Vec::new(), frame: Vec::new() })))
+        Some(Ok((reached, RemoteConnection::new(machine, socket))))
     }
 
     /// The machine that this client reaches at `address`. A Unix socket is on its own machine. After the last fault,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::connections::{RemoteConnection, given_address};
 use crate::app_channel::{Completion, InboxBatch, Status};
+use crate::checkers::event::MachineEvent;
 use crate::client::{Client, ClientSettings, Connection as _, DialError, LinkEvent, LinkId, initial_status};
 use crate::engine::{GroupId, Now};
 use crate::messages::Address;
@@ -125,7 +126,11 @@ impl World {
                 Err(DialError { reason: "connecting took too long".to_owned(), is_misconfiguration: false })
             }
         };
-        self.callers.remotes.all[remote].running.as_mut().expect("it has dialled").client.handle_dialled(now, dialled);
+        let client = &mut self.callers.remotes.all[remote].running.as_mut().expect("it has dialled").client;
+        client.handle_dialled(now, dialled);
+        if LinkId::ALL.into_iter().any(|id| client.connection(id, 0).is_some_and(|(kept, _)| kept.is_foreign)) {
+            self.report(FIRST_REMOTE + remote, &MachineEvent::UsedForeignCluster);
+        }
         self.wake_remote(remote, self.now);
     }
 
@@ -203,6 +208,11 @@ impl World {
 }
 
 impl RunningClient {
+    /// Whether the client has reached a formed cluster.
+    pub(super) fn knows_cluster(&self) -> bool {
+        self.status.lineage != 0
+    }
+
     /// The first connection that the client may read and that has an event, with the machine at its other end.
     fn next_link_event(&mut self) -> Option<(LinkId, LinkEvent, MachineId)> {
         LinkId::ALL.into_iter().find_map(|id| {

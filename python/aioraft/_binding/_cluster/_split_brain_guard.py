@@ -9,13 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+import weakref
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
-from ..._core import AdminClient
+from ..._core import AdminClient, DriverHandle
 from .._config import TLS
 from .._errors import ConfigError
 from .._wire._admin import AdminError
+from .._wire._status import Status
 from ._targets import Target
 
 _log: Final = logging.getLogger("aioraft.node")
@@ -50,12 +52,26 @@ class SplitBrainGuard:
                 return answer is not None and answer.kind == "refused"
         return False
 
-    async def announce(self, node_id: int, initial_members: Sequence[str]) -> None:
-        """Notify the initial members that may run at these addresses of this node's cluster, so that they bootstrap no
-        other.
+    async def remind_initial_members(
+        self,
+        status: weakref.WeakMethod[Callable[[], Status]],
+        addresses_to_remind: Callable[[Status], Sequence[str] | None],
+        election_timeout: float,
+    ) -> None:
+        """While this node votes, keep announcing its cluster to `addresses_to_remind`, until that returns None.
+
+        Otherwise removed initial members that return with empty disks could bootstrap a second cluster, because the
+        driver dials only current members. `status` is weak so that a dropped node still ends.
         """
-        metadata = {"member_id": str(node_id)}
-        await asyncio.gather(*(self._send(Target(address), metadata) for address in initial_members))
+        while (read_status := status()) is not None:
+            current = read_status()
+            read_status = None
+            if (addresses := addresses_to_remind(current)) is None:
+                return
+            if current.votes:
+                metadata = {"member_id": str(current.id)}
+                await asyncio.gather(*(self._send(Target(address), metadata) for address in addresses))
+            await asyncio.sleep(min(election_timeout, 1))  # initial members listen for longer before they bootstrap
 
     async def admit_lone_directory(
         self, data_dir: str, seeds: Callable[[], Awaitable[list[Target]]], must_be_empty: Sequence[str]
@@ -98,6 +114,23 @@ class SplitBrainGuard:
         finally:
             client.give_up()
         return None
+
+
+def listed_initial_members(
+    driver: weakref.ref[DriverHandle], listed: Mapping[int, str], status: Status
+) -> list[str] | None:
+    """Return the addresses in a numbered node's `members=` at which initial members could bootstrap a second cluster.
+
+    They need each other for that, so there are none while one is connected. Return None if this node is one of them.
+    """
+    running = driver()
+    if running is None or status.id in running.initial_members:
+        return None
+    connected = [peer for peer in status.peers if peer.connected]
+    if any(peer.id in running.initial_members for peer in connected):
+        return []
+    in_use = {status.address, *(peer.address for peer in connected)}
+    return [listed[member] for member in running.initial_members if member in listed and listed[member] not in in_use]
 
 
 def lone_directory_error(data_dir: str, contradiction: str) -> ConfigError:

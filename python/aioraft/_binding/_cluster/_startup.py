@@ -18,7 +18,6 @@ import itertools
 import logging
 import os
 import socket
-import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, cast
 
@@ -321,24 +320,18 @@ class Seeds:
                 if not is_same_address(address, self.advertise) and address not in self._members:
                     self._members.append(address)
 
-    async def remind_initial_members(self, status: weakref.WeakMethod[Callable[[], Status]]) -> None:
-        """While this node votes and no initial member is connected, keep announcing the cluster to their addresses
-        (rule M5).
+    def initial_members_to_remind(self, status: Status) -> list[str] | None:
+        """Return the addresses at which the initial members could bootstrap a second cluster (rule M5).
 
-        Otherwise removed initial members that return with empty disks could bootstrap a second cluster, because the
-        driver dials only current members. `status` is weak so that a dropped node still ends.
+        They need each other for that, so there are none while one is connected. Return None if this node is one of
+        them.
         """
         initial_members = list(self._initial_members.values())
         if not initial_members or self._initial_member_id() is not None:
-            return
-        while (read_status := status()) is not None:
-            current = read_status()
-            read_status = None
-            if current.votes and not any(peer.connected and peer.address in initial_members for peer in current.peers):
-                await self._split_brain_guard.announce(current.id, initial_members)
-            await asyncio.sleep(
-                min(self._config.election_timeout, 1)
-            )  # initial members listen for longer before they bootstrap
+            return None
+        if any(peer.connected and peer.address in initial_members for peer in status.peers):
+            return []
+        return initial_members
 
     async def _archive_if_removed(self, data_dir: str) -> None:
         """Move the node's data away if a seed confirms that the cluster has removed this member.

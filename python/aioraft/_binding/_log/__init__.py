@@ -12,6 +12,7 @@
 | `_typed_results` | converts a state machine's result to the type that its caller names |
 | `_version_gate` | holds back the calls that need a version of the state machine, and requests the upgrade |
 | `_commits` | the iterator over applied entries |
+| `_cluster_tracker` | notices that a reader's position is from a cluster that its client has left |
 | `_query_watch` | the iterator over the results of a query |
 | `_subscription_start` | where an iteration "from now on" begins, and the writes that wait for that |
 | `_leadership` | the iterators over leaders and terms; work that runs on the leader |

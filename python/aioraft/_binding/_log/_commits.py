@@ -17,6 +17,7 @@ from .._runtime._failure_backoff import with_failure_backoff
 from .._runtime._futures import failure_of, has_succeeded, ignore_failure
 from .._runtime._tasks import start_task, until_done
 from .._wire._entries import epoch_of
+from ._cluster_tracker import ClusterTracker
 from ._leadership import wait_until_leader_known
 from ._log import Log
 from ._route import Route
@@ -62,6 +63,8 @@ class Commits(AsyncIterator["Entry"]):
     def __init__(self, log: Log, after: int | None) -> None:
         self._log = log
         self._driver = log.driver()
+        self._cluster = ClusterTracker()
+        self._cluster.follow(self._driver)
         self._start = SubscriptionStart[int].now(log, None, None, read_index) if after is None else None
         """Finds the first position of an iteration "from now on". None once that is known."""
         after = self._driver.applied if after is None else after
@@ -122,7 +125,14 @@ class Commits(AsyncIterator["Entry"]):
                 await self._move_to_start(self._start)
             if self._is_ahead:
                 await self._check_position()
-            return await self._log.wait(self._read)
+            if not self._cluster.has_changed(self._driver):
+                entries = await self._log.wait(self._read)
+                if not self._cluster.has_changed(self._driver):
+                    return entries
+            raise Compacted(
+                f"the position {self._position} is from a cluster that has since been replaced",
+                await self._log.wait(self._find_beginning),
+            )
         except Compacted as error:
             raise Compacted(f"{error}. {_HOW_TO_RESUME}", error.restart) from None
         except NodeClosedError:

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator
 from typing import Any, TypeVar
 
 from .._errors import NodeClosedError, UnreadableValueError
 from .._runtime._failure_backoff import methods_with_failure_backoff
 from .._state_machine import check_version
 from .._wire._in_process_result_copy import restore_result
-from .._wire._outcomes import CopiedResult, decode, is_result, unwrap_result
+from .._wire._outcomes import CopiedResult, DeclinedError, decode, is_result, unwrap_result
 from .._wire._watched_result import Answer
+from ._cluster_tracker import ClusterTracker
 from ._commits import read_index
 from ._log import Log
 from ._route import Route
@@ -34,6 +36,7 @@ class AnswerWatch(AsyncIterator[T]):
         """The digest of the last answer."""
         self._seen_index: int | None = None
         """No later answer may come from a state before this index, whichever replica gives it."""
+        self._cluster = ClusterTracker()
 
     async def __anext__(self) -> T:
         """Return the next result that differs from the last. The first reflects all that was committed before it."""
@@ -52,10 +55,16 @@ class AnswerWatch(AsyncIterator[T]):
         result: T = self._decode(answer)
         return result
 
-    def _next_answer(self, route: Route) -> Awaitable[Answer]:
+    async def _next_answer(self, route: Route) -> Answer:
         """Wait on one route for a changed answer. Without `result=`, a pickle preserves the result's classes."""
         wants_pickle = self._read_typed is None
-        return route.next_answer(self._question, self._seen, self._seen_index or 0, wants_pickle=wants_pickle)
+        while True:
+            if self._cluster.follow(route.started_driver()):
+                self._seen_index = 0
+            with contextlib.suppress(DeclinedError):  # the client has moved to its cluster's successor
+                return await route.next_answer(
+                    self._question, self._seen, self._seen_index or 0, wants_pickle=wants_pickle
+                )
 
     def _decode(self, answer: Answer) -> Any:
         """Return a copy of the result for this watcher alone, or raise the exception that `query` has raised."""

@@ -294,7 +294,8 @@ def wait(replica: ServingReplica | None, driver: DriverHandle, caller: QueryCall
 class DeclinedError(NotCommittedError):
     """The node has declined a command that the client sent without checking it against the members' builds first.
 
-    The call then makes that check, so applications never see this error.
+    The call then makes that check, so applications never see this error. A client also declines its pending waits when
+    it moves to the successor of its cluster, and they begin again.
     """
 
 

@@ -14,7 +14,7 @@ from ..._binding._codec._values import encoder
 from ..._binding._runtime._cross_loop_calls import post_soon
 from ..._binding._runtime._failure_backoff import with_failure_backoff
 from ..._binding._runtime._tasks import shielded
-from ..._binding._wire._outcomes import await_query
+from ..._binding._wire._outcomes import DeclinedError, await_query
 from ..._core import DriverHandle
 from .._wire._queries import Wait
 
@@ -30,7 +30,7 @@ class RemoteWait:
         run_query: Callable[[str, bytes, Send], Awaitable[tuple[int, Any]]],
     ) -> None:
         """`run_query` is the route's `RemoteBackend.run_query`, bound to the reader's object."""
-        self._find_driver = find_driver
+        self.find_driver = find_driver
         self._run_query = run_query
         self._sent: _PendingWait | None = None
         self.answer = b""
@@ -43,12 +43,13 @@ class RemoteWait:
         """Return the result of a query once the node has an event of this `kind`.
 
         With `resumes`, the node goes on waiting if the call is cancelled, and the next equal call gets that answer.
+        Such a wait continues from a position in the log. It raises `DeclinedError` if the cluster is replaced meanwhile.
         """
 
         async def send(encoded_query: bytes) -> tuple[int, bytes]:
             request = encoder()(Wait(kind, detail, encoded_query))
             if self._sent is None or self._sent.request != request:
-                self._sent = _PendingWait(self._find_driver(), request)
+                self._sent = _PendingWait(self.find_driver(), request)
             sent, self._sent = self._sent, None
             try:
                 index, self.answer = await await_query(shielded(sent.answer))
@@ -60,8 +61,14 @@ class RemoteWait:
                 raise
             return index, self.answer
 
-        _, result = await self._run_query(query, arguments, send)
-        return result
+        while True:
+            try:
+                _, result = await self._run_query(query, arguments, send)
+            except DeclinedError:
+                if resumes:
+                    raise
+            else:
+                return result
 
 
 class _PendingWait:

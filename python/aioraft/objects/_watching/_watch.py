@@ -8,6 +8,7 @@ watcher that falls behind reads by itself until it has caught up.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import weakref
 from collections import deque
@@ -15,6 +16,8 @@ from collections.abc import AsyncIterator, Callable, Hashable
 from typing import Any, Final, Generic, NamedTuple, TypeAlias
 
 from ..._binding._errors import NodeClosedError, UnreadableValueError
+from ..._binding._log._cluster_tracker import ClusterTracker
+from ..._binding._wire._outcomes import DeclinedError
 from .._classes._replicated import Replicated
 from .._codec._immutable import are_immutable
 from .._log._remote_wait import RemoteWait
@@ -68,6 +71,7 @@ class _Source(Generic[V]):
 
     def __init__(self, owner: Replicated, cursor: Cursor) -> None:
         self._cursor = cursor
+        self._cluster = ClusterTracker()
         self._follow(current(owner))
 
     def _follow(self, owner: Any) -> None:
@@ -104,10 +108,16 @@ class _Source(Generic[V]):
         """Wait at the host for the next updates. The host runs `Changes.read`."""
         cursor = self._cursor
         query = self.owner._schema().queries[_STEP]
-        arguments = query.encode((cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale), {})
-        # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
-        updates, last_key = await wait.ask("changes", None, _STEP, arguments, resumes=True)
-        return _Step(updates, last_key, cursor.is_behind, functools.partial(query.read_answer, wait.answer))
+        while True:
+            if self._cluster.follow(wait.find_driver()):
+                cursor.position = None
+                cursor.last_key = None
+            arguments = query.encode((cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale), {})
+            with contextlib.suppress(DeclinedError):  # the client has moved to its cluster's successor
+                # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
+                updates, last_key = await wait.ask("changes", None, _STEP, arguments, resumes=True)
+                if not self._cluster.has_changed(wait.find_driver()):
+                    return _Step(updates, last_key, cursor.is_behind, functools.partial(query.read_answer, wait.answer))
 
 
 class Watch(AsyncIterator[Update[V]]):

@@ -33,9 +33,12 @@ impl Node {
                     });
                 });
             }
-            ToClient::Open { session, applied, payload_bytes_max } => {
-                Reply::Open { session: *session, applied: *applied, payload_bytes_max: *payload_bytes_max }
-            }
+            ToClient::Open { session, applied, payload_bytes_max } => Reply::Open {
+                session: *session,
+                applied: *applied,
+                payload_bytes_max: *payload_bytes_max,
+                lineage: self.members.borrow().lineage(),
+            },
             ToClient::Expired => Reply::Expired,
             ToClient::Outcome { number, index, outcome } => Reply::Outcome { number: *number, index: *index, outcome },
             ToClient::Refused { number, is_unsent, reason } => {

@@ -54,7 +54,10 @@ impl Pool {
 
 /// Opens a channel to the node at `address`. Unless `trusts_address`, finds out again which node that is.
 pub async fn open_channel(dialer: ClientDialer, address: Address, is_of_group: bool, trusts_address: bool) -> Dialled {
-    let connection = match POOL.with_borrow(|pool| pool.find(|at, _| trusts_address && *at == address)) {
+    // A node that had no cluster at the handshake is asked again, because the client must know its cluster (rule M11).
+    let is_usable =
+        |at: &Address, known: &SharedConnection| trusts_address && *at == address && known.reached.lineage != 0;
+    let connection = match POOL.with_borrow(|pool| pool.find(is_usable)) {
         Some(known) => known,
         None => {
             let attempt = POOL.with_borrow_mut(|pool| pool.attempt(&address));
@@ -85,6 +88,7 @@ async fn connect(dialer: &ClientDialer, address: &Address) -> Connected {
         }
         let known = pool.find(|_, known| (known.reached.host, known.reached.nonce) == (reached.host, reached.nonce));
         let connection = known.unwrap_or_else(|| SharedConnection::start(reached, duplex, dialer.silence_timeout));
+        connection.borrow_mut().reached.lineage = reached.lineage;
         pool.add(address, &connection);
         connection
     }))

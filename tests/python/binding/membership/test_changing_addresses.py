@@ -128,18 +128,6 @@ async def test_a_client_skips_another_cluster_at_the_former_address_of_a_member(
     assert await stranger.propose(b"0") == 0
 
 
-async def test_a_client_warns_and_follows_a_cluster_that_was_replaced_at_its_given_address(machines, caplog):
-    await machines.start({"a": 0}, [0], bootstrap_expect=1)
-    async with aioraft.connect(machines.addresses[0], config=TEST_CONFIG) as client:
-        assert await client.propose(b"7") == 7
-        session = client.id
-        await machines.aclose()
-        await machines.start({"b": 0}, [0], bootstrap_expect=1)
-        await until(lambda: client.id not in (None, session) or "session has expired" in caplog.text, "a new session")
-        assert await client.propose(b"1") == 1
-    assert "now uses another cluster of the same name" in caplog.text
-
-
 async def test_a_healthy_cluster_does_not_search(machines):
     """A seed that only members would dial shows each search."""
     connections = []

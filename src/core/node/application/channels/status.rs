@@ -106,6 +106,7 @@ impl AppChannelService<'_> {
         let mut status = Status {
             identity: members.record.identity,
             lineage: members.lineage(),
+            initial_members: members.bootstrap.stage().identities().into_iter().flatten().map(|(id, _)| *id).collect(),
             boot: members.record.boot,
             stated_machines: members.stated_machines(),
             rejected_through: members.record.rejected_through,

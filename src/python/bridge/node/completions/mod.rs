@@ -224,6 +224,7 @@ impl Dispatcher<'_> {
         let py = this.py();
         match completion {
             Completion::Apply { entries, through, bytes } => self.begin_batch(backlog, entries, through, bytes),
+            Completion::LogReplaced => self.restart_cursor(py),
             Completion::Ended(token, CallEnd::Failed(failure)) => self.fail(py, token, failure),
             Completion::Ended(token, CallEnd::Barrier(index)) => self.handle_read_index(py, token, index),
             Completion::Ended(token, CallEnd::Answered { index, answer }) => {

@@ -138,6 +138,12 @@ impl Dispatcher<'_> {
         }
     }
 
+    /// A client has moved to a cluster whose indexes begin again.
+    pub(super) fn restart_cursor(&mut self, py: Python<'_>) {
+        self.app_channel.cursor.restart();
+        self.wake_index_waiters(py);
+    }
+
     /// The epoch has changed, and with it the meaning of the indexes that `DriverHandle.wait_applied` waits for. So
     /// these calls resolve early, and their callers check again.
     fn wake_index_waiters(&mut self, py: Python<'_>) {
