@@ -85,9 +85,8 @@ This page lists all node configuration settings and their defaults. You can pass
 Only `Node.from_env` and [`aioraft serve`](../advanced/serve.md) read variables; a plain `Node(...)` does not.
 `aioraft serve` also reads a TOML file, where `Config(election_timeout=2)` is `election_timeout = 2` under `[config]`.
 
-Most variables have a short and a long name, and the long one takes precedence. Use the short names with
-`Node.from_env`. `aioraft serve` ignores them if you give it `--config`, `--id` or any `{VARIABLE_PREFIX}NODE_...`, so
-use the long names in that case. `AIORAFT_NODE`, `AIORAFT_CLUSTER` and `AIORAFT_TLS_...` are not node settings:
+Most variables have a short and a long name, and the long one takes precedence. Both override the file.
+`AIORAFT_NODE`, `AIORAFT_CLUSTER` and `AIORAFT_TLS_...` are not node settings:
 they configure how the [command line](cli.md) connects to a node.
 
 Durations are in seconds, and sizes are in bytes. In a variable or a file, a duration may also have one of
@@ -97,6 +96,17 @@ minutes without a unit causes a warning there, because days or hours were probab
 In a variable or a file, write `false` to set an optional field of `Config` to None; a variable may also say `None`.
 Neither works for an argument of `Node`, such as `voters` or `forget_after`: leave that unset. In a variable or a file,
 `{{id}}` and `{{name}}` expand to the node's ID and name.
+
+## Paths
+
+A leading `~` is the home directory in every path: in arguments, variables, files and the options of commands.
+Nothing else is expanded, and a path with `$VARIABLE`, `${{VARIABLE}}` or `$(command)` is an error. A path that already
+exists under its literal name is used as it is.
+
+`aioraft serve` never leaves an existing data directory because of a short variable. If the node has already run with
+its other settings, and `AIORAFT_DATA_DIR` or a variable for its ID, name, members, seeds or cluster would not start
+that directory, it ignores these variables and logs a warning. To change the directory, stop the node and move it. If
+both directories have this node's data, it refuses to start.
 
 ## How variables are read
 
@@ -108,7 +118,8 @@ your attention:
 |---|---|
 | quotes around `{VARIABLE_PREFIX}HTTP_TOKEN` | A warning. They are part of the token, so clients must send them. |
 | quotes or whitespace around `AIORAFT_CLUSTER` | A warning. They are part of the cluster's name. |
-| a trailing comment or a `${{VARIABLE}}` in a name or a node's path | A warning. It is part of the value. |
+| a trailing comment or a `${{VARIABLE}}` in a name | A warning. It is part of the value. |
+| a trailing comment after the data directory | An error, unless a directory with that name exists. |
 | a trailing comment after a number, a duration, `true` or `false` | It is dropped without a warning. |
 | an empty variable for a setting of `Node`, `Config` or `TLS` | An error: it is often a failed substitution. |
 | an empty variable of the command line | It counts as unset. |

@@ -24,6 +24,7 @@ below it, and its `__init__.py` lists its modules.
 | `_runtime` | provides clocks, randomness, threads and helpers for the event loop |
 | `_config` | defines the settings, and checks IDs, addresses, names and paths |
 | `_state_machine` | defines the base class of an application's state, and checks its subclasses |
+| `_paths` | expands `~` in paths, and refuses unexpanded variables |
 | `_embedded_database` | defines what a node needs of an embedded database |
 | `_durations` | parses durations with a unit, in variables, files and options |
 | `_hook_detection` | inspects the functions that an application provides |

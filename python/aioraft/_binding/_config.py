@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeGuard, TypeVar, overload
 
 from ._errors import ConfigError, contains_pem, describe_type, safe_repr
+from ._paths import expand_path
 from ._pickled_fields import restore_fields
 from ._usage_warnings import warn_of_usage
 
@@ -365,7 +366,8 @@ class TLS:
                         f"TLS.{field} contains PEM data, but must be a path: write the data to a file that only this "
                         "process can read"
                     )
-                warn_if_home(f"TLS.{field}", str(value))
+                if (expanded := expand_path(f"TLS.{field}", str(value))) != str(value):
+                    object.__setattr__(self, field, expanded)
             elif value is not None or field == "ca":
                 given = describe_type(value) if value else safe_repr(value)
                 raise ConfigError(f"TLS.{field} = {given}: it must be the path of a PEM file")
@@ -580,8 +582,7 @@ def check_data_dir(data_dir: str | os.PathLike[str] | None) -> str | None:
             f"data_dir = {safe_repr(data_dir)}: it must be the path of a directory, as a string, or None for an "
             "in-memory log"
         )
-    warn_if_home("data_dir", path)
-    return os.path.abspath(path)
+    return os.path.abspath(expand_path("data_dir", path))
 
 
 def _absolute_socket_path(path: str) -> str:
@@ -602,13 +603,14 @@ def check_socket_path(argument: str, path: str | os.PathLike[str]) -> str:
             f"{argument} = {safe_repr(path)}: aioraft has no Unix sockets on Windows: connect to the node's "
             "'host:port', or use Node.from_env"
         )
+    if isinstance(text, str) and "\0" not in text:
+        text = expand_path(argument, text)
     if (
         isinstance(text, str)
         and is_utf8(text)
         and 0 < len(text.encode()) <= _SOCKET_PATH_BYTES_MAX
         and "\0" not in text
     ):
-        warn_if_home(argument, text)
         return _absolute_socket_path(text)
     raise ConfigError(
         f"{argument} = {safe_repr(path)}: it must be the path of a Unix socket, such as '/run/app.sock', of "
@@ -660,17 +662,6 @@ def canonical_host(host: str) -> str:
         return str(ipaddress.ip_address(host))
     except ValueError:
         return host.rstrip(".").lower()
-
-
-def warn_if_home(what: str, path: str) -> None:
-    """Warn if `path` begins with `~`, which a shell would have replaced by the home directory."""
-    expanded = os.path.expanduser(path)
-    if expanded != path:
-        warn_of_usage(
-            f"{what} = {safe_repr(path)} begins with a directory called {path.split('/', 1)[0]!r}: write {expanded} "
-            "if the home directory was meant",
-            UserWarning,
-        )
 
 
 # Multiples of 500, such as 1000, 2500 and 30000, are common in milliseconds and rare in seconds, except for whole

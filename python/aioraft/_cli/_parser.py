@@ -13,6 +13,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from aioraft._binding._config import check_id, is_utf8, parse_address, warn_if_milliseconds
 from aioraft._binding._durations import UNITS, parse_duration
 from aioraft._binding._errors import ConfigError, contains_pem, safe_repr
+from aioraft._binding._paths import expand_path
 
 from ._output import printable
 
@@ -131,6 +132,8 @@ class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
 
 
 _HIDDEN_DASHES: Final = "\0--"  # no argument of a process contains a zero byte
+_PATHS: Final = ("BACKUP", "DATA_DIR", "DIR", "FILE")
+"""The arguments that are paths. A shell leaves the `~` in `--copy=~/old`, and systemd runs no shell at all."""
 _ANY_BYTES: Final = ("COMMAND", "DATA_DIR", "DIR", "FILE")
 """The arguments that go to the operating system, and so need not be UTF-8."""
 
@@ -161,6 +164,11 @@ class Parser(argparse.ArgumentParser):
             if action.metavar not in _ANY_BYTES and not is_utf8(arg_string):
                 reason = f"{safe_repr(os.fsencode(arg_string))[1:]} is not UTF-8: convert it, for example with iconv"
                 raise argparse.ArgumentError(action, reason)
+            if action.metavar in _PATHS:
+                try:
+                    arg_string = expand_path("the path", arg_string)
+                except ConfigError as error:
+                    raise argparse.ArgumentError(action, str(error)) from error
         return super()._get_value(action, arg_string)
 
     def error(self, message: str) -> NoReturn:

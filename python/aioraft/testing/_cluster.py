@@ -21,6 +21,7 @@ from .._binding._cluster._node import Node
 from .._binding._config import Config, Duration, as_seconds
 from .._binding._coordination._shards import names_of, parse_shard
 from .._binding._errors import DivergenceWarning, FatalError, LockLostError, NodeClosedError, RaftError
+from .._binding._paths import expand_path
 from .._binding._state_machine import StateMachine
 from .._binding._usage_warnings import warn_of_usage
 from .._core import Faults
@@ -98,7 +99,9 @@ class Cluster(Generic[R]):
         self._paused: list[int] = []
         self._time = ClusterTime(lambda: self.nodes, self._are_in_touch)
         self._config = TEST_CONFIG if config is None else config
-        self._data_dir = None if data_dir is None else pathlib.Path(data_dir).absolute()
+        self._data_dir = None
+        if data_dir is not None:
+            self._data_dir = pathlib.Path(expand_path("data_dir", os.fspath(data_dir))).absolute()
         self._seed = random.getrandbits(32) if seed is None else seed
         self._faults = Faults(self._seed)
         self._members: dict[int, str] = {}

@@ -13,6 +13,7 @@ from ... import _core
 from ..._core import Entry
 from .. import _objects_layer
 from .._errors import ConfigError, FatalError, exception_for_log, safe_repr
+from .._paths import expand_path
 from .._replica._snapshots import OBJECTS_MAGIC
 from .._state_machine import (
     StateMachine,
@@ -138,7 +139,9 @@ def replay_backup(
     kind, _, name = ("" if group is None else group).partition("/")
     if group is not None and not name:
         raise ConfigError(f'group = {safe_repr(group)}: it must be "kind/name", such as "rooms/lobby"')
-    state, is_chunked, version, tail = _core.open_backup(os.fspath(path), None if group is None else (kind, name))
+    state, is_chunked, version, tail = _core.open_backup(
+        expand_path("path", os.fspath(path)), None if group is None else (kind, name)
+    )
     # As for a node, the instance must be a valid state machine that was never used before.
     claim(machine)
     if _objects_layer.is_loaded() and isinstance(machine, _objects_layer.Objects):

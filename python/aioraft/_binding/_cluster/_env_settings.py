@@ -1,7 +1,8 @@
 """Parses the values of environment variables for `Node.from_env`, `aioraft serve` and the other commands.
 
 `_env_names` has their names. A value with which a released version starts must keep its meaning, even if it was a
-mistake: a node would otherwise get another name, directory or token. Such a value only causes a warning.
+mistake: a node would otherwise get another name, directory or token. Such a value only causes a warning,
+unless it would create a data directory.
 """
 
 from __future__ import annotations
@@ -16,14 +17,12 @@ from typing import Any, Final, cast
 from .._config import TLS, Config
 from .._durations import UNITS, parse_duration
 from .._errors import ConfigError, safe_repr
+from .._paths import SUBSTITUTION, expand_path
 from .._usage_warnings import warn_of_usage
 from ._env_names import LONG_NAMES, check_names, node_variable, setting_of
 
 _COMMENT: Final = re.compile(r"\s#|#\s")
 """After a value in quotes, systemd drops the space before the "#"."""
-
-_SUBSTITUTION: Final = re.compile(r"\$(\{((?!\$\{)[^}])*\}|\(((?!\$\()[^)])*\)|[A-Za-z_]\w*)|`[^`]+`")
-"""Of nested substitutions this finds the innermost, so that many unclosed ones do not take quadratic time."""
 
 _IF_IN_USE: Final = ". If a node has run with this value, its name and its data directory path must stay the same"
 
@@ -74,7 +73,7 @@ def local_data_dir(environment: Mapping[str, str]) -> str | None:
             node[key] = _read_variable(key, "node", key, typed)
     if "data_dir" not in node:
         return None
-    return str(_fill_placeholders({"data_dir": node["data_dir"]}, node)["data_dir"])
+    return expand_path("data_dir", _fill_placeholders({"data_dir": node["data_dir"]}, node)["data_dir"])
 
 
 def command_variable(environment: Mapping[str, str], variable: str) -> str | None:
@@ -112,7 +111,7 @@ def _describe_unprocessed(variable: str, text: str, *, is_secret: bool) -> str |
     if _COMMENT.search(text):
         return f"{variable} has a comment, which is treated as part of its value: put it on its own line"
     # A random secret may contain a "$". `strip_token` warns of one that is nothing but a variable.
-    if not is_secret and (found := _SUBSTITUTION.search(text)):
+    if not is_secret and (found := SUBSTITUTION.search(text)):
         return (
             f"{variable} has {found[0]}, which was not expanded by a shell, so it is used literally: write the plain "
             "value"
@@ -163,7 +162,16 @@ def _read_data_dir(variable: str, typed: str) -> str:
         raise ConfigError(
             f"{variable} = {safe_repr(typed)}: this value was not expanded by a shell, so write the plain path"
         )
+    if _COMMENT.search(path) and not _exists_for_any_node(path):
+        raise ConfigError(f"{variable} has a comment, which would be part of the path: put it on its own line")
     return path
+
+
+def _exists_for_any_node(path: str) -> bool:
+    """Return whether a path exists, with any values for its placeholders."""
+    import glob  # only a mistaken value needs it
+
+    return bool(glob.glob(glob.escape(path).replace("{id}", "*").replace("{name}", "*")))
 
 
 def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:

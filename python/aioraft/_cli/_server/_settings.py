@@ -13,11 +13,9 @@ from typing import Any, Final, Literal, cast
 import aioraft
 from aioraft._binding._cluster._env_names import (
     ALL_SECTIONS,
-    LONG_NAMES,
     SECTIONS,
     VARIABLE_PREFIX,
     lists_members_or_seeds,
-    setting_of,
 )
 from aioraft._binding._cluster._env_settings import (
     complete_sections,
@@ -41,8 +39,8 @@ __all__ = [
     "ServeSettings",
     "example",
     "lists_members_or_seeds",
+    "read_sections",
     "read_settings",
-    "usable_variables",
     "with_toml_names",
 ]
 
@@ -127,32 +125,11 @@ def example() -> str:
     return pathlib.Path(__file__).with_name("_example.toml").read_text(encoding="utf-8")
 
 
-def usable_variables(environment: Mapping[str, str], *, has_file_or_id: bool) -> Mapping[str, str]:
-    """Leave out the short names, unless only they say which node this is.
-
-    Earlier releases ignored them. So beside other settings they may have another purpose, and would move a running node
-    to an empty directory or another cluster.
-    """
-    has_long_names = any(name.startswith(f"{VARIABLE_PREFIX}NODE_") and setting_of(name) for name in environment)
-    if has_file_or_id or has_long_names:
-        return {name: text for name, text in environment.items() if name not in LONG_NAMES}
-    return environment
-
-
 def read_settings(
     text: str, *, id: int | None = None, name: str | None = None, environment: Mapping[str, str] | None = None
 ) -> ServeSettings:
     """Return the settings in the text of a file. The environment overrides them, and `id` and `name` override both."""
-    sections = _parse(text)
-    for section, values in parse_environment(environment or {}).items():
-        sections[section] = sections[section] | values
-    node = sections["node"]
-    node |= {key: value for key, value in (("id", id), ("name", name)) if value is not None}
-    if "data_dir" not in node:
-        raise aioraft.ConfigError("[node] has no data_dir: name a directory for this node only")
-    if "id" not in node and "name" not in node:
-        raise aioraft.ConfigError("it does not specify which node this is: add --id or --name, or set one in [node]")
-    filled = complete_sections(sections)
+    filled = read_sections(text, id=id, name=name, environment=environment or {})
     arguments = node_arguments(filled["node"])
     with naming_config_variable(environment or {}):
         config = make_config(filled["config"], filled["tls"])
@@ -163,6 +140,22 @@ def read_settings(
         log=Logging(**filled["log"]),
         objects=_check_objects(filled["objects"]),
     )
+
+
+def read_sections(
+    text: str, *, id: int | None, name: str | None, environment: Mapping[str, str]
+) -> dict[str, dict[str, Any]]:
+    """Return the merged settings for `read_settings`, by section, before their values are checked."""
+    sections = _parse(text)
+    for section, values in parse_environment(environment).items():
+        sections[section] = sections[section] | values
+    node = sections["node"]
+    node |= {key: value for key, value in (("id", id), ("name", name)) if value is not None}
+    if "data_dir" not in node:
+        raise aioraft.ConfigError("[node] has no data_dir: name a directory for this node only")
+    if "id" not in node and "name" not in node:
+        raise aioraft.ConfigError("it does not specify which node this is: add --id or --name, or set one in [node]")
+    return complete_sections(sections)
 
 
 def with_toml_names(error: Exception | str) -> str:

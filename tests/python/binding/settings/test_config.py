@@ -91,18 +91,6 @@ def test_a_value_that_looks_like_milliseconds_causes_a_warning(field: str, value
     assert found[0].filename == __file__
 
 
-def test_an_unexpanded_tilde_causes_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("HOME", "/home/me")
-    asked = r"~/\S+' begins with a directory called '~': write /home/me/"
-    with pytest.warns(UserWarning, match=rf"^data_dir = '{asked}data if") as warned:
-        aioraft.Node(id=1, members={1: "127.0.0.1:7401"}, data_dir="~/data", objects={})
-    assert warned[0].filename == __file__
-    with pytest.warns(UserWarning, match=rf"^TLS\.ca = '{asked}ca\.pem if"):
-        aioraft.TLS(ca="~/ca.pem")
-    with pytest.warns(UserWarning, match=rf"^the address after 'unix:' = '{asked}a\.sock if"):
-        aioraft.connect("unix:~/a.sock")
-
-
 def test_a_heartbeat_in_milliseconds_causes_a_warning_and_is_refused() -> None:
     with (
         pytest.warns(UserWarning, match=r"write 0\.05 if"),

@@ -19,7 +19,7 @@ from aioraft import _cli
 from aioraft._binding._cluster._env_names import SECTIONS, check_names, misspelled_command_variables
 from aioraft._binding._cluster._workers._settings_from_env import read_environment
 from aioraft._cli import _local_discovery
-from aioraft._cli._server._settings import read_settings, usable_variables, with_toml_names
+from aioraft._cli._server._settings import read_settings, with_toml_names
 from aioraft._web._admin_action_endpoints import check_token
 
 pytestmark = pytest.mark.unit
@@ -57,7 +57,7 @@ def from_env() -> dict:
 
 
 def serve_settings():
-    return read_settings("", environment=usable_variables(os.environ, has_file_or_id=False))
+    return read_settings("", environment=os.environ)
 
 
 def serve() -> dict:

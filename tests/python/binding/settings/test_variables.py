@@ -2,11 +2,10 @@
 
 import pytest
 
-from aioraft import _cli
+from aioraft._binding._cluster import _env_settings
 from aioraft._binding._cluster._env_settings import parse_environment
 from aioraft._binding._cluster._workers._data_directory import prepare_directory
 from aioraft._binding._cluster._workers._settings_from_env import read_environment
-from aioraft._cli._server import _node
 from aioraft._cli._server._settings import example, read_settings
 
 pytestmark = pytest.mark.unit
@@ -47,7 +46,8 @@ TEXTS = {
         *((it, "shell") for it in ("${A}", "$A", "$(a)", "`a`")),
     ],
 )
-def test_what_no_shell_has_processed_draws_a_warning_and_stays_in_the_value(variable, rest, word):
+def test_what_no_shell_has_processed_draws_a_warning_and_stays_in_the_value(variable, rest, word, monkeypatch):
+    monkeypatch.setattr(_env_settings, "_exists_for_any_node", lambda _path: True)
     with pytest.warns(UserWarning, match=f"{variable} .*{word}"):
         assert rest in str(parse_environment({variable: TEXTS[variable] + rest}))
 
@@ -59,7 +59,7 @@ def test_an_existing_directory_draws_the_warning_too(tmp_path):
 
 
 def test_the_socket_of_another_node_draws_the_warning_too(monkeypatch):
-    monkeypatch.setenv("AIORAFT_CONNECT", "unix:/run/${APP}.sock")
+    monkeypatch.setenv("AIORAFT_CONNECT", "unix:/run/app.sock # the node")
     with pytest.warns(UserWarning, match="AIORAFT_CONNECT"):
         read_environment({})
 
@@ -96,19 +96,3 @@ def test_warnings_about_the_directory_name_the_variable_that_counts(winner, monk
 def test_the_variables_of_the_command_line_configure_no_node():
     names = ("NODE_CERT", "NODE", "CLUSTER", "TLS_CA", "TLS_CERT", "TLS_KEY", "LOCK", "TOKEN")
     assert parse_environment({f"AIORAFT_{it}": it for it in names}) == {"tls": {"cert": "NODE_CERT"}}
-
-
-@pytest.mark.parametrize("way", ["short", "long", "id", "file"])
-def test_short_names_do_not_move_a_server_that_has_other_settings(way, monkeypatch, tmp_path):
-    def stop(*arguments, **options):
-        raise SystemExit(read_settings(*arguments, **options).node)
-
-    monkeypatch.setattr(_node, "read_settings", stop)
-    (file := tmp_path / "node.toml").write_text('[node]\nid = 1\ndata_dir = "data"')
-    variables = {"NAME": "a", "SEEDS": "a:1", "DATA_DIR": "other"} | ({"SERVE_NODE_ID": "1"} if way == "long" else {})
-    for name, text in variables.items():
-        monkeypatch.setenv(f"AIORAFT_{name}", text)
-    with pytest.raises(SystemExit) as stopped:
-        _cli.main(["serve", *{"id": ["--id", "1"], "file": ["--config", str(file)]}.get(way, [])])
-    node = stopped.value.code
-    assert (node["data_dir"] == "other") == ("seeds" in node) == (way == "short")

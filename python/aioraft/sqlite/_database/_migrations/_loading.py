@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from ...._binding._errors import ConfigError, safe_repr
+from ...._binding._paths import expand_path
 from ..._sql_normalization import sql_digest
 from .._requests import Script
 from ._directory import read_directory
@@ -28,7 +29,7 @@ def load_migrations(source: MigrationSource | None) -> Plan:
     defects: list[Defect] = []
     skipped_programs: list[str] = []
     if isinstance(source, str | os.PathLike):
-        source, defects, skipped_programs = read_directory(pathlib.Path(source))
+        source, defects, skipped_programs = read_directory(pathlib.Path(expand_path("migrations", os.fspath(source))))
     if not isinstance(source, Mapping):
         raise ConfigError(f"migrations = {safe_repr(source)}: it must be a dict of names and SQL, or a directory")
     migrations: list[Migration] = []
