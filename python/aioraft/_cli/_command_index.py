@@ -9,7 +9,8 @@ from typing import Final
 from ._command import Subcommand
 
 MODULES: Final = {
-    "_disk._data_dir": ("inspect", "recover"),
+    "_disk._data_dir": ("inspect",),
+    "_disk._recover": ("recover",),
     "_disk._backup": ("backup", "restore"),
     "_cluster._members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot"),
     "_cluster._drain": ("drain",),

@@ -82,6 +82,11 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
         default=command_variable(os.environ, "AIORAFT_CLUSTER") or cluster,
         help="the cluster's name (default: AIORAFT_CLUSTER, or 'default')",
     )
+    add_tls_arguments(parser, role=role)
+
+
+def add_tls_arguments(parser: argparse.ArgumentParser, *, role: str) -> None:
+    """Add the options that `tls_from_arguments` reads. `role` is the role that the certificate must name."""
     for option, what in (
         ("cert", f"the client certificate, which must name aioraft:role:{role}"),
         ("key", "the private key of that certificate"),

@@ -47,6 +47,10 @@ def plural(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
+def format_groups(groups: list[tuple[str, str]]) -> str:
+    return ", ".join(f"{kind} {name!r}" for kind, name in groups)
+
+
 def format_duration(seconds: float) -> str:
     """Return a duration in the largest unit of which it has two."""
     units = ("d", 86_400), ("h", 3600), ("min", 60)

@@ -110,6 +110,16 @@ class AdminClient:
         """
         Return the cluster's members as the node knows them, under "leader", "incarnation" and "members".
         """
+    def probe(self, /, timeout: "float") -> tuple[str, int, str]:
+        """
+        Find out what runs at the address, without a request. Return one of:
+
+        - ("no-node", 0, ""): no program, or one that is no aioraft node.
+        - ("other-name", 0, ""): a node of a cluster with another name.
+        - ("node", its ID, its cluster's lineage). That is the identity of an initial member, as 32 hexadecimal digits,
+          or all zeros if the node has no cluster yet.
+        - ("unverified", 0, the reason): something that may be a node.
+        """
     def recover_group_quorum(self, /, group: "tuple[str, str]", confirmed: "bool", timeout: "float") -> dict[str, Any]:
         """
         Recover a group's quorum without its lost replicas, or without `confirmed` only plan that. Return "node",
@@ -1538,7 +1548,8 @@ def recover(data_dir: "str", *, foresee: "bool", copies: "str | None" = None) ->
     """
     Make the node of a data directory the only member of its cluster. With `foresee`, change nothing, and return what
     this would do. A copy of the directory is kept in the directory `copies`; with None, beside the directory. The
-    result has the keys of `aioraft recover --json`. Private: use `aioraft recover`.
+    result has the keys of `aioraft recover --json`, and the members' recorded "addresses" by ID. Private: use
+    `aioraft recover`, which first checks that no member is running.
 
     Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
     """

@@ -22,12 +22,12 @@ from aioraft._binding._wire._admin import AdminError
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_cluster
-from .._output import exact_time, plural, printable, write_notice
+from .._output import exact_time, format_groups, plural, printable, write_notice
 from .._parser import node_id
 from .._temp_files_and_progress import PIPE, as_regular_file, display_name, is_pipe, progress, size_of, temporary_path
-from ._data_dir import _format_groups
 from ._file_ownership import keeping_owner
 from ._point_in_time_backup import (
+    Figures,
     add_point_in_time_arguments,
     check_point_in_time_arguments,
     write_point_in_time_backup,
@@ -212,7 +212,7 @@ def _report_backup(backup: Backup, arguments: argparse.Namespace) -> str:
 
 
 def _lacking(backup: Backup | Checked, reason: str) -> str:
-    lacking = _format_groups(backup["groups_without_copy"])
+    lacking = format_groups(backup["groups_without_copy"])
     return f"it omits these groups, which {reason}: {lacking}\n" if lacking else ""
 
 
@@ -295,7 +295,7 @@ def _write_data_dir(arguments: argparse.Namespace, path: str) -> str:
 
 
 def _report_restored(done: Restored) -> str:
-    lacking = _format_groups(done["groups_without_copy"])
+    lacking = format_groups(done["groups_without_copy"])
     lost = f"\nthese groups are lost, because the backup does not contain them: {lacking}" if lacking else ""
     state, build = _state_in(done), f"\n{_USE_THAT_BUILD}" if done["has_tail"] else ""
     return f"""\

@@ -1,15 +1,12 @@
-"""Commands for data directories: `aioraft inspect` shows one, and `recover` continues a lost cluster from one.
+"""`aioraft inspect` shows a data directory.
 
-With `inspect --json`, later versions may print more keys; existing ones keep their names and meaning.
+With `--json`, later versions may print more keys; existing ones keep their names and meaning.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import os
-import sys
-import time
 from collections.abc import Iterator
 from typing import Final, Literal, TypedDict, cast
 
@@ -19,11 +16,10 @@ from aioraft._binding._errors import RaftError, format_bytes
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
 from .._logged_sql import LoggedSQL, describe_sql, has_sqlite, sql_in
-from .._output import columns, is_confirmed, plural, sections, write_notice, write_result
+from .._output import columns, plural, sections, write_result
 from .._parser import did_you_mean
 from .._temp_files_and_progress import signals_as_exceptions
 from ._database_check import DatabaseCheck
-from ._file_ownership import keeping_owner
 
 
 def _inspect_arguments(parser: argparse.ArgumentParser) -> None:
@@ -61,7 +57,7 @@ def _add_sql_to_stops(report: Report, suspect_command: bytes | None) -> None:
 
 def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
     report = read_report(arguments.data_dir, arguments.group)
-    database = _check_database(report, has_peers=True)
+    database = check_stopped_database(report, has_peers=True)
     if database.damage is not None:
         report["damage"].append(database.damage)
     if database.unchecked is not None:
@@ -95,7 +91,7 @@ def database_has_applied(report: Report, index: int) -> bool:
     return applied_index(report["data_dir"]) >= index
 
 
-def _check_database(report: Report, *, has_peers: bool) -> DatabaseCheck:
+def check_stopped_database(report: Report, *, has_peers: bool) -> DatabaseCheck:
     """Check the SQLite database of a stopped node. `read_report` does not, because `replay --from` is the remedy."""
     data_dir = report["data_dir"]
     may_have_database = report["sqlite"] or os.path.isdir(os.path.join(data_dir, "state-machine"))
@@ -113,33 +109,6 @@ def _check_database(report: Report, *, has_peers: bool) -> DatabaseCheck:
     if database != DatabaseCheck() and read_report(data_dir, None)["locked"]:
         return DatabaseCheck()  # a node has started, and may have changed the file during the check
     return database
-
-
-_INSPECT = Subcommand(
-    name="inspect",
-    summary="show the contents of a data directory (read-only)",
-    description="""\
-Shows the contents of a data directory: node identity, hard state, log, members, sessions, snapshots, tail guard, and
-any damage. Every byte of the log and of complete snapshots is read and verified, as at node startup. A torn,
-unacknowledged log tail, as after a crash, does not count as damage. If the node is stopped, its SQLite database is
-checked too: it must not be corrupt, nor lack entries that the log no longer has. What cannot be checked here, such as
-a schema that needs a newer SQLite, is listed as "unchecked", and is not damage. If the schema needs that, or the
-application's collations or functions, the pages are checked in a copy in TMPDIR.
-
-If a write to a Database has stalled or stopped the node, its SQL is shown without values, as by `aioraft log --sql`.
-
-More entries may be committed than the directory records. The output also does not show whether the other nodes still
-accept this node.
-
-The command changes nothing, and a node may run or start at the same time. For a running node, it shows
-a recent state, or gives up if the files change too quickly to be read.
-
-The hard state, log, members, sessions and snapshots refer to the main log, or with --group to a group. If there are
-many groups, they are only counted, by kind: --json lists all.
-""",
-    add_arguments=_inspect_arguments,
-    run=_run_inspect,
-)
 
 
 def _unknown_group_message(wanted: str, report: Report) -> str:
@@ -596,174 +565,31 @@ class Report(TypedDict):
     guard: Guard | None
 
 
-class Recovery(TypedDict):
-    """The node that has become the only member of its cluster."""
+_INSPECT = Subcommand(
+    name="inspect",
+    summary="show the contents of a data directory (read-only)",
+    description="""\
+Shows the contents of a data directory: node identity, hard state, log, members, sessions, snapshots, tail guard, and
+any damage. Every byte of the log and of complete snapshots is read and verified, as at node startup. A torn,
+unacknowledged log tail, as after a crash, does not count as damage. If the node is stopped, its SQLite database is
+checked too: it must not be corrupt, nor lack entries that the log no longer has. What cannot be checked here, such as
+a schema that needs a newer SQLite, is listed as "unchecked", and is not damage. If the schema needs that, or the
+application's collations or functions, the pages are checked in a copy in TMPDIR.
 
-    id: int
-    cluster: str
-    lost: list[int]
-    """The other members' ids."""
-    commit: int
-    """The highest index that the node had recorded as committed."""
-    last_index: int
-    """The index of the last entry in its log."""
-    last_term: int
-    last_wall_ns: int | None
-    """When the last command was appended, by the clock of its leader, in nanoseconds since 1970; None without a
-    command."""
-    groups_without_copy: list[tuple[str, str]]
-    """Kind and name of the groups that continue with an older state or none: this node has no current replica."""
-    copy: str | None
-    """The path of a copy of the directory as it was before."""
-    damage: list[str]
-    """The damage to the SQLite database that `--force` has accepted."""
-    unchecked: list[str]
-    """Why the SQLite database could not be fully checked."""
+If a write to a Database has stalled or stopped the node, its SQL is shown without values, as by `aioraft log --sql`.
 
+More entries may be committed than the directory records. The output also does not show whether the other nodes still
+accept this node.
 
-def _recover_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("data_dir", metavar="DATA_DIR", help="the surviving node's data directory; must not be in use")
-    parser.add_argument("--copy", metavar="DIR", help="where to keep the copy (default: next to DATA_DIR)")
-    parser.add_argument("--yes", action="store_true", help="do not prompt for confirmation")
-    parser.add_argument(
-        "--force", action="store_true", help="recover even if the SQLite database is corrupt; overrides no other check"
-    )
-    parser.add_argument("--json", action="store_true", help="print one JSON object; needs --yes")
+The command changes nothing, and a node may run or start at the same time. For a running node, it shows
+a recent state, or gives up if the files change too quickly to be read.
 
-
-def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
-    if arguments.json and not arguments.yes:
-        raise CommandError("--json does not prompt: add --yes to confirm", ExitStatus.USAGE)
-    report = read_report(arguments.data_dir, None)
-    if report["damage"]:
-        _recover(arguments.data_dir, foresee=True)  # a refusal that --force cannot override comes first
-    database = _check_database(report, has_peers=False)
-    _require_usable(database, is_forced=arguments.force)
-    preview = _recover(arguments.data_dir, foresee=True)
-    if database.corruption is not None:
-        write_notice("aioraft recover", f"warning: {database.corruption}: {database.after_force}")
-    if database.unchecked is not None:
-        write_notice("aioraft recover", f"warning: {database.unchecked}")
-    if not arguments.yes:
-        sys.stdout.write(_recovery_warning(preview))
-        sys.stdout.flush()
-        if not _is_confirmed(preview["cluster"]):
-            raise CommandError("it was not confirmed, and nothing was changed", ExitStatus.REFUSED)
-    recovery = _recover(arguments.data_dir, foresee=False, copies=arguments.copy)
-    recovery["damage"] = [] if database.corruption is None else [database.corruption]
-    recovery["unchecked"] = [] if database.unchecked is None else [database.unchecked]
-    sys.stdout.write(json.dumps(recovery, indent=2) + "\n" if arguments.json else _report_recovered(recovery))
-    return ExitStatus.OK
-
-
-def _require_usable(database: DatabaseCheck, *, is_forced: bool) -> None:
-    """Raise CommandError if the database is damaged, unless it is only corrupt and the operator has accepted that."""
-    if database.damage is None:
-        return
-    if database.corruption is None:
-        raise CommandError(database.damage, ExitStatus.UNREADABLE)
-    if not is_forced:
-        raise CommandError(f"{database.damage}. To recover with the damaged file, add --force", ExitStatus.UNREADABLE)
-
-
-def _recover(data_dir: str, *, foresee: bool, copies: str | None = None) -> Recovery:
-    try:
-        with keeping_owner(data_dir):  # a preview also recreates the lock file
-            return cast("Recovery", _core.recover(data_dir, foresee=foresee, copies=copies))
-    except RaftError as error:
-        raise CommandError(
-            _failure_reason(data_dir, error), ExitStatus.UNREADABLE if foresee else ExitStatus.REFUSED
-        ) from error
-
-
-def _failure_reason(data_dir: str, error: RaftError) -> str:
-    """Return why the directory was not recovered. If `inspect` cannot read it either, return that error instead."""
-    try:
-        report = cast("Report", _core.inspect(data_dir))
-    except RaftError as inspect_error:
-        return str(inspect_error)
-    if report["locked"]:
-        return f"a node is running in {data_dir}: stop it, make sure that nothing restarts it, then recover"
-    return str(error)
-
-
-def _recovery_warning(preview: Recovery) -> str:
-    lost = ", ".join(map(str, preview["lost"]))
-    when = _append_time_suffix(preview)
-    new = "nothing: all of it was known to be committed"
-    if preview["commit"] < preview["last_index"]:
-        new = f"entries after {preview['commit']}, which may never have been acknowledged, count as committed now"
-    return f"""\
-Node {preview["id"]} becomes the only member of cluster {preview["cluster"]!r}; nodes {lost} are permanently removed.
-
-  kept        every entry of this log: through {preview["last_index"]}, term {preview["last_term"]}{when}
-  may be lost any entries that the others acknowledged and this node is missing: this cannot be known here
-  may be new  {new}{_lost_groups_warning(preview)}
-  the others  must not run: if a majority of them does, it continues separately, and there are two clusters from
-              now on. One that connects to this node stops; delete its data directory, then add it again as a
-              new member
-
-If several data directories are left, use the one with the highest term, and among those the highest index
-(`aioraft inspect`). A copy of the directory as it is now is kept next to it, or at the path given by --copy.
-"""
-
-
-def _lost_groups_warning(recovery: Recovery) -> str:
-    lost = _format_groups(recovery["groups_without_copy"])
-    return f"\n  is lost     the state of groups that this node has no current replica of: {lost}" if lost else ""
-
-
-def _lost_groups_report(recovery: Recovery) -> str:
-    lost = _format_groups(recovery["groups_without_copy"])
-    explanation = (
-        "these groups continue with an older state or none, because the directory has no current replica of them"
-    )
-    return f"\n{explanation}: {lost}" if lost else ""
-
-
-def _format_groups(groups: list[tuple[str, str]]) -> str:
-    return ", ".join(f"{kind} {name!r}" for kind, name in groups)
-
-
-def _append_time_suffix(recovery: Recovery) -> str:
-    if recovery["last_wall_ns"] is None:
-        return ""
-    appended_at = time.gmtime(recovery["last_wall_ns"] / 1e9)
-    return time.strftime(", appended at %Y-%m-%d %H:%M:%S UTC", appended_at)
-
-
-def _is_confirmed(cluster: str) -> bool:
-    return is_confirmed(f"Type the cluster's name, {cluster}, to continue: ", cluster)
-
-
-def _report_recovered(recovery: Recovery) -> str:
-    lost = ", ".join(map(str, recovery["lost"]))
-    groups = _lost_groups_report(recovery)
-    first_step = "fix the SQLite database as the warning says\n" if recovery["damage"] else ""
-    return f"""\
-node {recovery["id"]} is the only member of cluster {recovery["cluster"]!r} now; the nodes {lost} are removed{groups}
-the directory as it was is at {recovery["copy"]}
-{first_step}\
-start the node, and then new members: with seeds they join automatically, otherwise use `aioraft add`, `aioraft promote`
-"""
-
-
-COMMANDS = (
-    _INSPECT,
-    Subcommand(
-        name="recover",
-        summary="recover from permanent quorum loss with one surviving node",
-        description="""\
-Recovers a cluster that has permanently lost its quorum: makes the node in this data directory the only member, in a new
-incarnation of the cluster. The command reports what may be lost, prompts for confirmation, and keeps a copy of the
-directory.
-
-If a majority of the voters can still be restarted, do that instead: it loses nothing.
-
-A directory with a corrupt SQLite database is rejected. If there is no better one, --force recovers it, and says what is
-damaged. It never accepts a damaged log, or a database that is missing or outdated.
+The hard state, log, members, sessions and snapshots refer to the main log, or with --group to a group. If there are
+many groups, they are only counted, by kind: --json lists all.
 """,
-        add_arguments=_recover_arguments,
-        run=_run_recover,
-    ),
+    add_arguments=_inspect_arguments,
+    run=_run_inspect,
 )
+
+
+COMMANDS = (_INSPECT,)

@@ -5,6 +5,7 @@
 //! | [`client`], `group_list` | the tool's side |
 //! | [`download`], `group_downloads` | how a tool downloads a backup, and the groups in it |
 //! | [`log`] | how a tool reads the entries of a node's log |
+//! | [`probe`] | how a tool finds out what runs at an address |
 //! | `service` | the node's side |
 
 pub mod client;
@@ -12,4 +13,5 @@ pub mod download;
 mod group_downloads;
 mod group_list;
 pub mod log;
+pub mod probe;
 pub(super) mod service;

@@ -11,7 +11,8 @@ use crate::hints::AnyDict;
 
 /// Make the node of a data directory the only member of its cluster. With `foresee`, change nothing, and return what
 /// this would do. A copy of the directory is kept in the directory `copies`; with None, beside the directory. The
-/// result has the keys of `aioraft recover --json`. Private: use `aioraft recover`.
+/// result has the keys of `aioraft recover --json`, and the members' recorded "addresses" by ID. Private: use
+/// `aioraft recover`, which first checks that no member is running.
 ///
 /// Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
 #[pyfunction]
@@ -26,12 +27,23 @@ pub fn recover<'py>(
         true => preview(&data_dir),
         false => recover_directory(&data_dir, copies.as_deref()),
     });
-    let Recovery { id, cluster, lost, commit, last_index, last_term, last_wall_ns, groups_without_replica, copy } =
-        done.map_err(|error| RaftError::new_err(error.to_string()))?;
+    let Recovery {
+        id,
+        cluster,
+        lost,
+        addresses,
+        commit,
+        last_index,
+        last_term,
+        last_wall_ns,
+        groups_without_replica,
+        copy,
+    } = done.map_err(|error| RaftError::new_err(error.to_string()))?;
     let dict = PyDict::new(py);
     dict.set_item("id", id)?;
     dict.set_item("cluster", cluster)?;
     dict.set_item("lost", lost)?;
+    dict.set_item("addresses", addresses)?;
     dict.set_item("commit", commit)?;
     dict.set_item("last_index", last_index)?;
     dict.set_item("last_term", last_term)?;

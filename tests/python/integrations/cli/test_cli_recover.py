@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._disk._data_dir import Recovery
+from aioraft._cli._disk._recover import Recovery
 from aioraft.testing.plugin import RaftCluster
 from tests.support.command_line import command
 from tests.support.processes import DEADLINE_S, reserved_addresses
