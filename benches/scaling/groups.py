@@ -87,7 +87,7 @@ async def back_up(node: aioraft.Node[int], folder: pathlib.Path) -> tuple[list[f
     backups_s: list[float] = []
     for _ in range(2):
         start = time.perf_counter()
-        _, size, *_ = await asyncio.to_thread(client.backup, file, False, True, 60.0)
+        (_, size, *_), _ = await asyncio.to_thread(client.backup, file, False, True, 60.0)
         backups_s.append(time.perf_counter() - start)
     start = time.perf_counter()
     await asyncio.to_thread(_core.restore, file, str(folder / "restored"), id=1, cluster="restored")

@@ -23,19 +23,21 @@ class AdminClient:
     the node completes a request that it has begun. May be used from any thread.
     """
     def __new__(cls, /, address: "str", *, cluster: "str", tls: Any | None = None, endpoint: "str | None" = None) -> AdminClient: ...
-    def backup(self, /, file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[int, int, int, int, list[tuple[str, str]]]:
+    def backup(self, /, file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], tuple[str, str] | None]:
         """
         Write a backup to `file`. It contains everything that was committed before this call or, with `stale`, only what
         nodes have applied. Without `groups`, it contains only the cluster's own state and that of `group`. Once the
         backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
         group that it lacks. `timeout` applies separately to taking each snapshot, and to transferring each piece of it.
+
+        If a previous backup at `file` must not be replaced, also return its new path, and the reason.
         """
     def backup_point_in_time(self, /, file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None, has_groups: "bool" = True) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]:
         """
         Write a point-in-time backup to `file`, from the backup `base` and the members' logs. The target is `at`: a wall
         time in nanoseconds, or with `is_index` an index. With `group`, only that group is rolled forward to it, and
-        without `has_groups` only the main log. Return what `backup` does, and the wall time of the backup's last entry,
-        if that is known.
+        without `has_groups` only the main log. Return the figures that `backup` does, and the wall time of the
+        backup's last entry, if that is known.
 
         If the log does not lead from `base` to that target, the `AdminError` has a `reach`.
         """

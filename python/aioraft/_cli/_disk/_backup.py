@@ -11,7 +11,7 @@ import json
 import os
 import shutil
 import sys
-from typing import Final, TypedDict, cast
+from typing import Final, TypeAlias, TypedDict, cast
 
 from aioraft import _core
 from aioraft._binding._cluster._env_settings import command_variable
@@ -32,6 +32,9 @@ from ._point_in_time_backup import (
     check_point_in_time_arguments,
     write_point_in_time_backup,
 )
+
+Kept: TypeAlias = tuple[str, str] | None
+"""The new path of the previous backup, and why it was not replaced."""
 
 _USE_THAT_BUILD: Final = (
     "a restored node replays the entries since the base backup, and the results of your own code are not verified: "
@@ -60,6 +63,8 @@ class Backup(TypedDict):
     that have been removed since the target time, or that `--group` has left out."""
     time: str | None
     """The time of its last entry. None without `--base`, or if the log no longer has that entry."""
+    kept: str | None
+    """The new path of the previous backup in `file`; None if that was replaced, or there was none."""
 
 
 class Restored(TypedDict):
@@ -105,7 +110,7 @@ def _state_in(backup: Backup | Checked | Restored) -> str:
 
 
 def _add_backup_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("file", metavar="FILE", help="the output file, replaced if it exists; - for a pipe")
+    parser.add_argument("file", metavar="FILE", help="the output file; - for a pipe")
     add_node_arguments(parser, timeout=60)
     parser.add_argument(
         "--stale",
@@ -139,9 +144,10 @@ def _back_up(arguments: argparse.Namespace) -> ExitStatus:
 def _download(arguments: argparse.Namespace, path: str) -> Backup:
     stale = arguments.stale
     wall_ns = None
+    kept: Kept = None
     attempts = itertools.count(1)
 
-    def back_up(client: _core.AdminClient, timeout: float) -> tuple[int, int, int, int, list[tuple[str, str]]]:
+    def back_up(client: _core.AdminClient, timeout: float) -> tuple[Figures, Kept]:
         """A stalled application cannot take a snapshot, so prefer the next node."""
         is_last_node = next(attempts) >= len(arguments.nodes)
         status = client.status(timeout)
@@ -163,7 +169,7 @@ def _download(arguments: argparse.Namespace, path: str) -> Backup:
                 (index, size, checksum, groups, lacking), wall_ns = write_point_in_time_backup(arguments, base, path)
         else:
             with progress(lambda: describe_download(path)):
-                index, size, checksum, groups, lacking = call_cluster(arguments, back_up, changes=False)
+                (index, size, checksum, groups, lacking), kept = call_cluster(arguments, back_up, changes=False)
     except OSError as error:
         raise CommandError(str(error), ExitStatus.UNREADABLE) from error
     except CommandError as error:
@@ -172,6 +178,10 @@ def _download(arguments: argparse.Namespace, path: str) -> Backup:
             advice += "" if stale else ", and without a quorum --stale backs up the node's local state"
             raise CommandError(f"{error}; {advice}", error.status) from error
         raise
+    kept_path = None
+    if kept is not None:
+        kept_path, reason = kept
+        write_notice("aioraft backup", f"the previous backup {reason}, so it is kept as {kept_path}")
     return Backup(
         file=arguments.file,
         index=index,
@@ -180,6 +190,7 @@ def _download(arguments: argparse.Namespace, path: str) -> Backup:
         groups=groups,
         groups_without_copy=lacking,
         time=None if wall_ns is None else exact_time(wall_ns),
+        kept=kept_path,
     )
 
 
@@ -313,9 +324,12 @@ COMMANDS = (
 Writes the entire state to a file, including all groups and everything that was committed before the request. The file
 is written atomically and durably. Connect to a follower if you can, because the leader is busier.
 
+A previous backup in FILE is replaced only by a later state of the same cluster. Otherwise it is kept as FILE.kept-1,
+FILE.kept-2 and so on, which the command reports on standard error.
+
 With --base and --at it writes a point-in-time backup instead. It combines a base backup from before the target time
-with the later entries in the nodes' logs, which requires Config.log_retention. The cluster is not modified.
-`aioraft log` helps you find the target time.
+with the later entries in the nodes' logs, which requires Config.log_retention. The cluster is not modified, and FILE
+is always replaced. `aioraft log` helps you find the target time.
 
 With - as FILE, the backup goes to standard output, through a temporary file in TMPDIR, and the report to standard
 error.

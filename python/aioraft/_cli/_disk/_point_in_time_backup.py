@@ -15,7 +15,10 @@ from .._output import exact_time
 from .._parser import count, wall_time_ns
 from .._temp_files_and_progress import PIPE
 
-Written: TypeAlias = tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]
+Figures: TypeAlias = tuple[int, int, int, int, list[tuple[str, str]]]
+"""A backup's index, size, checksum and number of groups, and the groups that it lacks."""
+
+Written: TypeAlias = tuple[Figures, int | None]
 """What `AdminClient.backup_point_in_time` returns."""
 
 

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `writer` | writes a backup |
 //! | `reader` | opens a backup, and checks it |
+//! | `replacement` | decides whether a new backup may replace the previous one |
 //! | `compat` | opens the backups of earlier releases, which have no name |
 //! | `bare_state` | presents an application's own file as a backup |
 //! | [`contents`] | the end of a backup |
@@ -19,6 +20,7 @@ mod compat;
 pub mod contents;
 mod path;
 mod reader;
+mod replacement;
 mod section;
 mod writer;
 
@@ -28,6 +30,7 @@ pub use self::bare_state::of_bare_state;
 pub use self::contents::MissingGroups;
 pub use self::path::check_backup_path;
 pub use self::reader::{Backup, cluster_of, open};
+pub use self::replacement::{KeepReason, KeptBackup};
 pub use self::writer::{BackupSummary, BackupWriter, FileWriter};
 use crate::storage::StorageError;
 

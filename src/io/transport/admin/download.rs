@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::engine::snapshot::Meta;
 use crate::messages::admin::{AdminOperation, Answer, GroupFile, Problem, ProblemKind, Response};
 use crate::storage::snapshot::SnapshotFile;
-use crate::storage::snapshot::backup::{BackupError, BackupSummary, BackupWriter, check_backup_path};
+use crate::storage::snapshot::backup::{BackupError, BackupSummary, BackupWriter, KeptBackup, check_backup_path};
 use crate::transport::admin::client::{CallError, ToolCall, ToolConnection, mismatched_answer};
 use crate::transport::admin::group_downloads::GroupDownloads;
 use crate::transport::peer::peers::Peers;
@@ -50,6 +50,8 @@ pub struct Downloaded {
     pub groups: usize,
     /// Kind and name of the groups that it lacks.
     pub groups_without_replica: Vec<(String, String)>,
+    /// The previous backup at the path, if it was not replaced.
+    pub kept: Option<KeptBackup>,
 }
 
 impl ToolCall {
@@ -89,7 +91,8 @@ impl ToolCall {
         let (groups, missing) = downloads.finish()?;
         let name_of = |id| table.get(id).map(|group| (group.kind.clone(), group.name.clone()));
         let groups_without_replica = missing.without_replica.iter().filter_map(|id| name_of(*id)).collect();
-        Ok(Downloaded { index: name.index, written: backup.finish(missing)?, groups, groups_without_replica })
+        let (written, kept) = backup.finish_keeping_previous(missing)?;
+        Ok(Downloaded { index: name.index, written, groups, groups_without_replica, kept })
     }
 
     /// Adds a snapshot's file to the backup. `piece` is the file's beginning, and `piece_request` builds the request

@@ -171,11 +171,11 @@ async def test_a_moment_that_cannot_be_had_is_refused_with_the_times_that_can(ra
     with reserved_addresses(2) as members:
         async with node_of(1, members, "1", Kept()) as node, node_of(2, members, "2", Kept()):
             await node.propose(b"1")
-            await typed("backup", "base", "--node", node.address)
+            await typed("backup", "lost", "--node", node.address)
     assert await asyncio.to_thread(_cli.main, ["recover", "1", "--yes"]) == Status.OK
     async with restored_node("1", state_machine=Kept()) as node:
         await node.propose(b"1")
-        assert "to another epoch" in await refusal(node, "base", "--at", now())
+        assert "to another epoch" in await refusal(node, "lost", "--at", now())
 
 
 @pytest.mark.parametrize(

@@ -90,6 +90,7 @@ async def test_a_file_survives_two_imports_and_exports(capsys, tmp_path):
         assert tool("export-sqlite", tmp_path / "backup", source) == ExitStatus.REFUSED
         source = tmp_path / f"{name}.db"
         assert tool("export-sqlite", tmp_path / "backup", source) == ExitStatus.OK
+        (tmp_path / "backup").unlink()
         assert rows_in(source, "SELECT rowid, * FROM random") == expected
         assert rows_in(source, "SELECT count(*) FROM docs('utc')") == [(2,)]
         assert rows_in(source, "PRAGMA journal_mode") == [("delete",)]

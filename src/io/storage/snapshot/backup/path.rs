@@ -31,7 +31,7 @@ pub fn check_backup_path(file: &Path) -> Result<(), BackupError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(file_error::io(file, "look at", error).into()),
     }
-    // An incomplete backup, even an empty one, may be replaced.
+    // An incomplete backup, even an empty one, does not stop a new one.
     if !MAGIC.starts_with(&first_bytes) {
         return Err(BackupError::new(
             file,
@@ -56,9 +56,13 @@ impl BackupPath {
 
     /// The path of the temporary file.
     pub fn temporary_path(&self) -> PathBuf {
-        let mut part = self.0.clone().into_os_string();
-        part.push(".part");
-        part.into()
+        self.with_suffix(".part")
+    }
+
+    fn with_suffix(&self, suffix: &str) -> PathBuf {
+        let mut path = self.0.clone().into_os_string();
+        path.push(suffix);
+        path.into()
     }
 
     /// Creates the temporary file. It is locked, so that only one backup at a time writes it.
@@ -79,12 +83,42 @@ impl BackupPath {
         Ok(file)
     }
 
+    /// The path of the complete backup.
+    pub fn final_path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Gives the temporary file the permissions of the previous backup, if there is one.
+    pub fn inherit_permissions(&self) -> io::Result<()> {
+        match fs::metadata(&self.0) {
+            Ok(previous) => fs::set_permissions(self.temporary_path(), previous.permissions()),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Gives the previous backup the first unused name of `FILE.kept-1`, `FILE.kept-2` and so on, durably. It has a
+    /// name at every moment. The lock of the temporary file keeps other backups from choosing the same one.
+    pub fn keep_previous(&self) -> io::Result<PathBuf> {
+        let mut number = 1_u64;
+        let kept = loop {
+            let candidate = self.with_suffix(&format!(".kept-{number}"));
+            match fs::symlink_metadata(&candidate) {
+                Ok(_) => number += 1,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => break candidate,
+                Err(error) => return Err(error),
+            }
+        };
+        // A link leaves a backup at the usual path if this process is killed. Some file systems have no links.
+        match fs::hard_link(&self.0, &kept) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => fs::rename(&self.0, &kept)?,
+            linked => linked?,
+        }
+        Directory::open(parent_dir(&self.0))?.sync()?;
+        Ok(kept)
+    }
+
     /// Replaces the previous backup with the temporary file, durably.
     pub fn publish(&self) -> io::Result<()> {
-        // The backup gets the permissions of the one that it replaces.
-        if let Ok(previous) = fs::metadata(&self.0) {
-            fs::set_permissions(self.temporary_path(), previous.permissions())?;
-        }
         // The directory is opened before the rename: if that fails, the previous backup stays.
         let folder = Directory::open(parent_dir(&self.0))?;
         fs::rename(self.temporary_path(), &self.0)?;

@@ -15,7 +15,7 @@ use crate::storage::snapshot::piece_reader::PieceReader;
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm, SnapshotName};
 use crate::storage::{StorageError, file_error};
 
-/// An open backup, whose snapshot files were all checked.
+/// An open backup.
 #[derive(Debug)]
 pub struct Backup {
     /// The snapshot of the main log.
@@ -50,7 +50,20 @@ impl Backup {
 /// # Errors
 /// The file cannot be read, is not a backup, or is damaged.
 pub fn open(path: &Path) -> Result<Backup, BackupError> {
-    let blob: Arc<dyn Blob> = Arc::new(File::open(path).map_err(|error| file_error::io(path, "open", error))?);
+    let file = File::open(path).map_err(|error| file_error::io(path, "open", error))?;
+    open_with(path, Arc::new(file), |section, _| open_section(path, section))
+}
+
+/// Opens the backup in `blob`, and checks only the head and the end of each snapshot file.
+pub(super) fn open_heads(path: &Path, blob: Arc<dyn Blob>) -> Result<Backup, BackupError> {
+    open_with(path, blob, |section, name| Ok(Arc::new(CompleteFile::open(Arc::new(section), path.into(), name)?)))
+}
+
+fn open_with(
+    path: &Path,
+    blob: Arc<dyn Blob>,
+    open_file: impl Fn(Section, SnapshotName) -> Result<Arc<dyn SnapshotFile>, BackupError>,
+) -> Result<Backup, BackupError> {
     let read_error = |error| file_error::io(path, "read", error);
     let Some(head) = head_with_groups(blob.as_ref()).map_err(read_error)? else {
         if let Some(tool) = packed_by(blob.as_ref()).map_err(read_error)? {
@@ -69,7 +82,7 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
     for name in files {
         let original_head = if main_log.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
         let section = Section { file: blob.clone(), start, bytes: name.bytes, original_head };
-        let file = open_section(path, section.clone())?;
+        let file = open_file(section.clone(), name)?;
         if *file.name() != name {
             return Err(damaged(&format!("the snapshot of group {} in it is not the listed one", name.group)));
         }

@@ -12,6 +12,7 @@ use crc32fast::Hasher;
 use super::BackupError;
 use super::contents::{BackupContents, MissingGroups, read_exact};
 use super::path::BackupPath;
+use super::replacement::{KeptBackup, reason_to_keep};
 use super::section::Section;
 use crate::storage::file_error;
 use crate::storage::snapshot::buffered_writer::SYNC_BYTES;
@@ -102,7 +103,34 @@ impl BackupWriter {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn finish(mut self, missing: MissingGroups) -> Result<BackupSummary, BackupError> {
+    pub fn finish(self, missing: MissingGroups) -> Result<BackupSummary, BackupError> {
+        let written = self.complete(missing)?;
+        self.publish()?;
+        Ok(written)
+    }
+
+    /// As [`Self::finish`], but a previous backup at the path gets another name, unless this one is a later state of
+    /// the same history.
+    ///
+    /// # Errors
+    /// The file cannot be written, or the previous backup cannot be kept. That one is not replaced then.
+    pub fn finish_keeping_previous(
+        self,
+        missing: MissingGroups,
+    ) -> Result<(BackupSummary, Option<KeptBackup>), BackupError> {
+        let written = self.complete(missing)?;
+        let previous = self.place.final_path();
+        let mut kept = None;
+        if let Some(reason) = reason_to_keep(previous, self.part.clone()) {
+            let path = self.place.keep_previous().map_err(|error| file_error::io(previous, "keep", error))?;
+            kept = Some(KeptBackup { path, reason });
+        }
+        self.publish()?;
+        Ok((written, kept))
+    }
+
+    /// Makes the temporary file a complete and durable backup.
+    fn complete(&self, missing: MissingGroups) -> Result<BackupSummary, BackupError> {
         let io_error = |operation, error| file_error::snapshot_io(self.place.temporary_path(), operation, error);
         let mut written =
             BackupSummary { bytes: self.bytes, checksum: self.files.first().map_or(0, |name| name.checksum) };
@@ -112,9 +140,14 @@ impl BackupWriter {
             written = self.write_contents(missing).map_err(|error| io_error("write", error))?;
         }
         self.part.file.sync_all().map_err(|error| io_error("sync", error))?;
-        self.place.publish().map_err(|error| io_error("rename", error))?;
-        self.is_published = true;
+        self.place.inherit_permissions().map_err(|error| io_error("set the permissions of", error))?;
         Ok(written)
+    }
+
+    fn publish(mut self) -> Result<(), BackupError> {
+        self.place.publish().map_err(|error| file_error::snapshot_io(self.place.temporary_path(), "rename", error))?;
+        self.is_published = true;
+        Ok(())
     }
 
     /// Writes the parts that a plain snapshot file lacks: the list of its files, and its format version in the head.
