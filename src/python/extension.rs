@@ -7,7 +7,7 @@ pub mod _core {
     use pyo3::prelude::*;
 
     #[pymodule_export]
-    use crate::bridge::admin::backups::{check_backup, cluster_of_backup, open_backup, read_backup, restore};
+    use crate::bridge::admin::backups::{BackupReader, check_backup, cluster_of_backup, open_backup, restore};
     #[pymodule_export]
     use crate::bridge::admin::client::AdminClient;
     #[pymodule_export]

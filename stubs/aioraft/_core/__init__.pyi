@@ -9,7 +9,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "check_tls", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inherited_files", "inspect", "is_sigterm_deferred", "leak", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "BackupReader", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "check_tls", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inherited_files", "inspect", "is_sigterm_deferred", "leak", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -154,6 +154,27 @@ class AdminClient:
         """
         Transfer leadership from this node to node `to`, or to the member with the most complete log. Return the new
         leader.
+        """
+
+@final
+class BackupReader:
+    """
+    Opens the backup `file`, and checks every byte of it. Private: use `aioraft export`.
+
+    Releases the GIL. Raises RaftError if the backup is incomplete or damaged.
+    """
+    def __new__(cls, /, file: "str") -> BackupReader: ...
+    def groups(self, /) -> list[tuple[str, str]]:
+        """
+        Return the kind and the name of each group that the cluster had, even if the backup lacks it. Groups that were
+        removed while the backup was taken are left out.
+        """
+    def read(self, /, group: "tuple[str, str] | None") -> tuple[Chunks, TailEntries | None, int]:
+        """
+        Open a group, or with None the main log. Return the chunks of the application's state; the entries that follow
+        that state, if it is a point-in-time backup; and the cluster time after those in nanoseconds.
+
+        Raises ConfigError if the backup lacks the group, and RaftError if the file has changed.
         """
 
 @final
@@ -1330,7 +1351,7 @@ class Rows:
 @final
 class TailEntries:
     """
-    An iterator over the entries in the tail of a backup. Private: see `read_backup`.
+    An iterator over the entries in the tail of a backup. Private: see `BackupReader.read`.
     """
     def __iter__(self, /) -> TailEntries:
         """
@@ -1503,7 +1524,7 @@ def notice_fork() -> None:
 
 def open_backup(file: "str", group: "tuple[str, str] | None") -> tuple[Chunks | None, bool, int, TailEntries | None]:
     """
-    As `read_backup`, for a state machine. Return its state, unless the log begins without one; whether `snapshot` has
+    As `BackupReader.read`, for a state machine. Return its state, unless the log begins without one; whether `snapshot` has
     returned that as chunks; its version; and the entries that follow it. Private: use `aioraft.replay_backup`.
     """
 
@@ -1520,15 +1541,6 @@ def plan_shards(me: SupportsIndex, members: SupportsGetItem[int, SupportsIndex],
     """
     Return the shards that the member `me` gives up, those that it takes, and whether it needs more. None if it is not
     among the `members`.
-    """
-
-def read_backup(file: "str", group: "tuple[str, str] | None" = None) -> tuple[Chunks, TailEntries | None, int, int]:
-    """
-    Check every byte of a backup, and open one group in it: by default the main log. Return the chunks of the
-    application's state; the entries that follow that state, if it is a point-in-time backup; the cluster time after
-    those in nanoseconds; and how many other groups the cluster had. Private: use `aioraft export`.
-
-    Releases the GIL. Raises RaftError if the backup is incomplete or damaged, and ConfigError if it lacks the group.
     """
 
 def read_kernel_file(path: "str") -> str | None:

@@ -5,6 +5,7 @@ The *tail* of a point-in-time backup is the log entries that follow its base sna
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -28,7 +29,7 @@ class BackupObjects:
     def __init__(
         self, chunks: Iterator[bytes], tail: Iterable[_core.Entry] | None, now_ns: int, wanted: Collection[str] = ()
     ) -> None:
-        """The first three arguments are from `_core.read_backup`. If any objects are `wanted`, only they are kept.
+        """The first three arguments are from `_core.BackupReader.read`. Only `wanted` objects are kept, if any.
 
         A `tail` needs all objects in memory, because a transaction in it may depend on any of them.
 
@@ -48,9 +49,14 @@ class BackupObjects:
         """The fields and tables with data that a subclass adds. Only its own code could import them."""
         self.unknown_since: dict[str, int] = {}
         """The objects whose state depends on the application's code, each with the index of the first such entry."""
+        self.has_state_machine = False
+        """Whether an application's own state machine has state here, which only its code can read."""
         if tail is None:
-            if (snapshot := read_snapshot(chunks)) is not None:
+            first = next(chunks, b"")
+            if (snapshot := read_snapshot(itertools.chain([first], chunks))) is not None:
                 self._read(*snapshot)
+            else:
+                self.has_state_machine = bool(first) or any(chunks)
             return
         try:
             replay = OfflineReplay(chunks)
@@ -61,6 +67,7 @@ class BackupObjects:
                 f"the entries in the backup cannot be applied, so use the aioraft release that the nodes run: {error}",
                 ExitStatus.UNREADABLE,
             ) from error
+        self.has_state_machine = replay.has_state_machine
         self._read(*replay.result())
         for name in self.names:
             if (index := replay.unknown_since(name)) is not None and self.targets.pop(name, None) is not None:
@@ -94,6 +101,7 @@ class BackupObjects:
                     elif keys:
                         self._record_custom_state(name, {table})
                 case ["machine", *_]:  # the remaining chunks belong to the application's own state machine
+                    self.has_state_machine = True
                     break
                 case _:  # of transactions
                     pass

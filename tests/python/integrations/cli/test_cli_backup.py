@@ -166,7 +166,7 @@ async def test_a_backup_without_other_groups_does_not_report_one_as_removed(
         await node.propose(b"1")
         await typed("backup", file, "--node", node.address)
     with pytest.raises(aioraft.ConfigError, match="did not exist at the time of the backup"):
-        _core.read_backup(file, ("shops", "north"))
+        _core.BackupReader(file).read(("shops", "north"))
 
 
 async def piped(folder: pathlib.Path, *arguments: str, given: bytes = b"") -> subprocess.CompletedProcess[bytes]:

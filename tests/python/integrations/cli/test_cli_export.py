@@ -179,22 +179,6 @@ async def test_lines_that_cannot_be_imported_are_reported(
         assert "no object 'price'" in await refused(good.replace("prices", "price"), status=Status.REFUSED)
 
 
-@pytest.mark.asyncio
-async def test_export_reports_that_groups_are_left_out(
-    raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]
-) -> None:
-    async with raft_cluster(1, lambda: Objects({"hits": Counter()})) as cluster:
-        node = await cluster.leader()
-        await Counter.on(node, "hits").add(5)
-        shops = node.groups("shops", Counter)
-        for name in ("north", "south"):
-            await (await shops.open(name)).state.add(7)
-        ended = await asyncio.to_thread(main, ["export", "--node", node.address, "--cluster", "aioraft.testing"])
-        written, errors = capsys.readouterr()
-        assert (ended, json.loads(written)["value"]) == (Status.OK, 5)
-        assert "groups are omitted (there are 2)" in errors
-
-
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_group_is_exported_through_any_node(raft_cluster: RaftCluster, typed: Typed) -> None:

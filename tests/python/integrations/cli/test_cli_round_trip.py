@@ -103,7 +103,7 @@ async def test_a_wrong_line_is_named_before_anything_is_written_or_created(
     wrong_lines: dict[Status, list[dict[str, Any]]] = {
         Status.USAGE: [
             *(price | {"ttl": ttl} for ttl in (0, -1, "5", {"$float": "inf"})),
-            *(job | more for more in ({"delay": -1}, {"attempts": -1}, {"failed": 1}, {"format": 4}, {"limits": 1})),
+            *(job | more for more in ({"delay": -1}, {"attempts": -1}, {"failed": 1}, {"format": 5}, {"limits": 1})),
             *(job | {"types": types} for types in (1, {}, {"value": [1]})),
             {"object": "hits", "kind": "Counter", "value": 2**63},
         ],
