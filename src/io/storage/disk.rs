@@ -61,6 +61,8 @@
 //!     reappears when the log is opened. The group's bounds count, and `DiskWriter::start` removes these entries.
 //! 14. When it begins a new file, it opens the directory itself, and panics if no file descriptor is free.
 //!     `disk/store.rs` waits, and tries again.
+//! 15. It takes a copy such as `0000000000000001-backup.raftlog` for a file of the log, and panics at some names that are
+//!     not ASCII. `disk/stray_files.rs` refuses a log with such a file.
 
 mod batch_items;
 mod block_cache;
@@ -85,6 +87,7 @@ mod retention;
 mod space;
 mod store;
 mod stored_entry;
+mod stray_files;
 mod torn_batch;
 mod view;
 mod writer;
@@ -294,6 +297,7 @@ fn open_with(dir: &Path, mut options: LogOptions) -> Result<(DiskWriter, DiskRea
     }
     let format = directory::read_format(&dir.join("FORMAT"))?;
     let listing = Listing::read(&log_dir)?;
+    stray_files::check(dir, &listing)?;
     for file in page_cache::unsynced_files(dir, &listing) {
         page_cache::sync_and_drop(&file)?;
     }

@@ -17,7 +17,7 @@ use super::reader::DiskReader;
 use super::store::LogStore;
 use super::{
     LogOptions, check_files, check_sequences, check_tail, open_engine, page_cache, read_records, read_sequence,
-    truncate_torn_batches,
+    stray_files, truncate_torn_batches,
 };
 use crate::ids::GroupId;
 use crate::storage::file_error;
@@ -154,6 +154,7 @@ impl DirectoryView {
         let format = self.record_damage(format)?;
         let has_format = format != Some(None);
         self.format = format.flatten();
+        self.record_damage(stray_files::check(dir, &listing))?;
         let guard = GuardFile::read(&dir.join("guard"));
         let guard = self.record_damage(guard)?;
         if guard == Some(None) && (has_format || !listing.is_empty()) {
