@@ -111,6 +111,14 @@ async def test_a_worker_on_the_copy_of_a_running_member_is_told_so(live):
 
 @pytest.mark.slow
 @pytest.mark.asyncio
+async def test_a_worker_on_the_copy_of_a_stopped_member_is_refused(live):
+    shutil.copytree(live.folder / "3", live.folder / "copy")
+    with pytest.raises(aioraft.ConfigError, match="still in place"):
+        await live.worker(3, data_dir=live.folder / "copy").start()
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
 async def test_a_script_on_a_cloned_machine_leaves_the_live_cluster_alone(live, load_for_ever, monkeypatch, caplog):
     monkeypatch.setattr(_copied_directory_guard, "hardware_addresses", lambda: frozenset({"02:00:00:00:00:99"}))
     load_for_ever()
