@@ -7,7 +7,8 @@ import glob
 import os
 from collections.abc import Iterable, Iterator
 
-from aioraft._binding._cluster._endpoint_file import DEFAULT_DIR, LOCK_FILE, EndpointFile
+from aioraft._binding._cluster._default_directory import DEFAULT_DIR, default_directory
+from aioraft._binding._cluster._endpoint_file import LOCK_FILE, EndpointFile
 from aioraft._binding._cluster._env_settings import local_data_dir
 from aioraft._binding._errors import ConfigError
 
@@ -20,7 +21,10 @@ def find_local_node() -> EndpointFile | None:
         return None
     if given is not None:
         return _only_running([given])
-    return _only_running([DEFAULT_DIR, *glob.glob(f"*{os.sep}"), *_data_dirs_of_local_workers()])
+    found = [*glob.glob(f"*{os.sep}"), *_data_dirs_of_local_workers()]
+    # During a test run, the default directory is another one, and the developer's own node must not be found.
+    others = [folder for folder in found if os.path.realpath(folder) != os.path.realpath(DEFAULT_DIR)]
+    return _only_running([default_directory(), *others])
 
 
 def _only_running(folders: Iterable[str]) -> EndpointFile | None:

@@ -38,6 +38,7 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
+from .._test_run import run_directory, stop_exporting
 from ._second_process import (
     compare_with_second_process,
     is_second_process,
@@ -175,6 +176,8 @@ class NodeLogs(logging.Handler):
 USAGE_BY_TEST: Final[WeakKeyDictionary[pytest.Item, FixtureUsage]] = WeakKeyDictionary()
 COMPARED_TESTS: Final[WeakKeyDictionary[pytest.Config, set[str]]] = WeakKeyDictionary()
 """The tests that have run a second time."""
+SESSIONS: Final[set[pytest.Config]] = set()
+"""The sessions in progress. A test can run another one in its process."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -199,10 +202,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Called by pytest, after the same hook of a conftest.py, and before the logging plugin opens its file."""
+    SESSIONS.add(config)
+    run_directory()  # aioraft may have been imported before pytest
     if is_second_process():
         keep_files_of_first_process(config)
     if config.getini("raft_strict"):
         config.addinivalue_line("filterwarnings", "error::aioraft.DivergenceWarning")
+
+
+def pytest_unconfigure(config: pytest.Config) -> None:
+    """Called by pytest at the end of a session."""
+    SESSIONS.discard(config)
+    if not SESSIONS:
+        stop_exporting()
 
 
 def _positive(text: str) -> int:

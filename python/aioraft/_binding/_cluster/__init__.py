@@ -15,7 +15,8 @@
 | `_targets` | names one of the nodes behind a DNS name |
 | `_split_brain_guard` | asks other nodes whether they have a cluster, so that no second one forms |
 | `_restored_directory` | checks the first start of a directory that was restored from a backup |
-| `_copied_directory_guard` | detects a data directory that was copied or moved |
+| `_copied_directory_guard` | keeps a copy of a data directory from replacing its original |
+| `_default_directory` | names the default data directory, and its substitute during a test run |
 | `_missing_state_machine_check` | refuses to start a node that lacks its directory's state machine |
 | `_rollback_snapshots` | takes the snapshots of a node whose added state machine can still be rolled back |
 | `_replaced_database_check` | refuses to start another state machine on the log of a `Database` |

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from .._system import files
 
-DEFAULT_DIR: Final = "aioraft-data/app"
 LOCK_FILE: Final = "WORKERS"
 """The process that has the lock of this file in the data directory runs the node."""
 FOLDER: Final = "processes"

@@ -84,13 +84,12 @@ def test_a_long_name_wins_over_a_short_one_and_that_over_a_default(monkeypatch, 
 
 
 @pytest.mark.parametrize("winner", ["AIORAFT_DATA_DIR", "AIORAFT_SERVE_NODE_DATA_DIR"])
-def test_warnings_about_the_directory_name_the_variable_that_counts(winner, monkeypatch, tmp_path, caplog):
+def test_the_warning_about_a_new_store_names_the_variable_that_counts(winner, monkeypatch, tmp_path, caplog):
     monkeypatch.chdir(tmp_path)
     for name in ("AIORAFT_DATA_DIR", winner):
         monkeypatch.setenv(name, "aioraft-data/app")
-    for _ in ("a new store", "the application's own data"):
-        prepare_directory("aioraft-data/app", read_environment({}))
-    assert caplog.text.count(winner) == 2
+    prepare_directory("aioraft-data/app", read_environment({}))
+    assert caplog.text.count(winner) == 1
 
 
 def test_the_variables_of_the_command_line_configure_no_node():

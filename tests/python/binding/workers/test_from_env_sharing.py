@@ -132,9 +132,10 @@ async def test_other_clients_cannot_operate_the_node():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("data_dir", ["aioraft-data/app", "data", *["far/away/data"] * (sys.platform == "linux")])
+@pytest.mark.parametrize("data_dir", [None, "data", *["far/away/data"] * (sys.platform == "linux")])
 def test_commands_find_the_node_of_their_folder(data_dir, capsys):
-    with aioraft.sync.Node.from_env(objects={"keys": Dict[int]()}, data_dir=data_dir, cluster="shop") as worker:
+    named = {} if data_dir is None else {"data_dir": data_dir}
+    with aioraft.sync.Node.from_env(objects={"keys": Dict[int]()}, cluster="shop", **named) as worker:
         worker.object(Dict[int], "keys").put("bolt", 5)
         assert main(["status"]) == main(["export"]) == 0
         assert "bolt" in capsys.readouterr().out

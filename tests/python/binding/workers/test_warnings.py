@@ -9,15 +9,6 @@ from aioraft.objects import Queue
 from tests.support.single_nodes import ALONE
 
 
-@pytest.mark.asyncio
-@pytest.mark.parametrize("folder", ["aioraft-data/app", "temporary"])
-async def test_a_test_on_the_applications_own_data(folder, tmp_path, monkeypatch, caplog):
-    monkeypatch.chdir(tmp_path)
-    (tmp_path / folder).mkdir(parents=True)
-    async with aioraft.Node.from_env(data_dir=folder):
-        assert ("own data" in caplog.text) == (folder != "temporary")
-
-
 @pytest.mark.parametrize("handler", [signal.SIG_DFL, signal.default_int_handler], ids=["default", "handled"])
 def test_a_blocking_worker_that_sigterm_would_cut_short(handler, monkeypatch, caplog):
     with aioraft.sync.Node(**ALONE, objects={"jobs": Queue[int]()}) as node, monkeypatch.context() as patch:

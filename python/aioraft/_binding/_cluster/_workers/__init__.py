@@ -12,6 +12,7 @@ socket (`Session.log_here`).
 | `_socket` | names the socket through which the workers reach the node |
 | `_declared_state` | collects the objects, state machine and groups of all `from_env` calls in a process |
 | `_data_directory` | creates the data directory, and checks that this process may write to it |
+| `_machine_class_guard` | keeps a program out of a default directory that belongs to another state machine class |
 | `_lock_file` | provides files whose lock shows that their process is alive |
 | `_host_eligibility` | keeps a process that lacks the directory's state machine from running the node |
 | `_host_selection` | ranks the workers, to decide which one should run the node |

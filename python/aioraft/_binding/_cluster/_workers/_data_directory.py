@@ -11,10 +11,11 @@ import tempfile
 from typing import Final
 
 from ...._core import recorded
+from ...._test_run import run_directory
 from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._system import files
-from .._endpoint_file import DEFAULT_DIR, FOLDER, LOCK_FILE, EndpointFile
+from .._endpoint_file import FOLDER, LOCK_FILE, EndpointFile
 from .._env_names import variable_name
 from ._lock_file import try_lock
 from ._settings_from_env import Environment
@@ -25,20 +26,10 @@ _log: Final = logging.getLogger("aioraft.node")
 def prepare_directory(data_dir: str, environment: Environment) -> None:
     """Create the data directory and the workers' folder in it. Raises OSError.
 
-    Warns of two likely mistakes: a test that uses the application's real data, and a new, empty store at a path that no
-    variable has given in full.
+    Warns of a likely mistake: a new, empty store at a path that no variable has given in full.
     """
-    if (
-        os.path.isdir(data_dir)
-        and runtime.is_under_test()
-        and os.path.abspath(data_dir) == os.path.abspath(DEFAULT_DIR)
-    ):
-        _log.warning(
-            "this test uses the application's own data in %s: set %s to a temporary directory",
-            data_dir,
-            variable_name(environment.variables, "data_dir"),
-        )
-    if files.create_durably(pathlib.Path(data_dir)) and not environment.names_directory:
+    is_temporary = environment.has_default_directory and run_directory() is not None
+    if files.create_durably(pathlib.Path(data_dir)) and not environment.names_directory and not is_temporary:
         _log.warning(
             "aioraft created a new, empty store in %s. To use another one, set %s to its absolute path",
             data_dir,

@@ -21,6 +21,7 @@ from .._failure_log import LastFailure
 from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
 from ._host_selection import MACHINE_KEY
+from ._machine_class_guard import MachineClassGuard
 from ._settings_from_env import Defaults, Environment, read_environment
 
 _all: Final[list[weakref.ref[Declaration]]] = []
@@ -183,10 +184,16 @@ class Build:
             for part in self._declarations
         )
 
-    def make(self, settings: dict[str, Any]) -> Node[Any]:
+    @property
+    def make_machine(self) -> Callable[[], StateMachine[Any]] | None:
+        """The class or factory of the node's state machine, if it has one."""
+        return next((part.make_machine for part in self._declarations if part.make_machine is not None), None)
+
+    def make(self, settings: dict[str, Any], class_guard: MachineClassGuard | None) -> Node[Any]:
         """Return a new `Node` with `settings`, and with new instances of all declared objects and of the state machine.
 
         Objects that only closed workers declare are included as left over, because the log may have their commands.
+        Raises `ConfigError` if `class_guard` refuses the state machine.
         """
         in_use = {
             name for part in self._declarations if part is self.own or not part.is_closed for name in part.classes
@@ -197,8 +204,10 @@ class Build:
             if part.blueprint is not None
         ]
         objects = {name: target for of_part in made for name, target in of_part.items()}
-        machine: Any = next((part.make_machine() for part in self._declarations if part.make_machine is not None), None)
+        machine: Any = None if self.make_machine is None else self.make_machine()
         node: Node[Any] = Node(**settings, objects=objects if made else None, state_machine=machine)
+        if class_guard is not None and machine is not None:
+            class_guard.check_machine(machine)
         # Tests get the checks of the state that cost too much for production.
         if runtime.is_under_test():
             node._use_in_test()

@@ -27,6 +27,7 @@ from ._admission_record import AdmissionRecord
 from ._declared_state import Build
 from ._forwarded_calls import ForwardedCalls
 from ._host_lock import HostLock
+from ._machine_class_guard import MachineClassGuard
 from ._orphaned_sessions import end_sessions_of_killed
 from ._persisted_drain_state import SharedLifetime
 from ._settings_from_env import member_of
@@ -46,6 +47,7 @@ class HostedNode:
         lifetime: SharedLifetime,
         settings: dict[str, Any],
         *,
+        class_guard: MachineClassGuard | None,
         has_peers: bool,
         is_on_own_thread: bool,
     ) -> None:
@@ -56,13 +58,14 @@ class HostedNode:
         self._build = build
         self._host_lock = host_lock
         self._settings = settings
+        self._class_guard = class_guard
         self._has_peers = has_peers
         self._lifetime = lifetime
         self._is_on_own_thread = is_on_own_thread
         self._published: EndpointFile | None = None
         self._successor: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Done once the node must move. Its result says where to, for the log."""
-        self.node = build.make(settings)
+        self.node = build.make(settings, class_guard)
         self._forwarded_calls = ForwardedCalls(self.node, self._publish)
         self._admission = AdmissionRecord(settings)
         self._removal: str | None = None
@@ -164,6 +167,8 @@ class HostedNode:
         If the node is removed from the cluster, leave its last answers and the reason in the `EndpointFile`.
         """
         await self.node.start()
+        if self._class_guard is not None:
+            self._class_guard.record()  # before `has_started`, which lets the other workers connect
         _log.info("process %d runs node %d for the workers of this machine", runtime.pid(), self.node.id)
         self._publish()
         self._host_lock.publish(has_started=True)

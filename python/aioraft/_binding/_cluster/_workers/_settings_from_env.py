@@ -12,7 +12,7 @@ from ..._config import Config, check_data_dir, check_socket_path
 from ..._errors import ConfigError, safe_repr
 from ..._runtime import runtime
 from .._client import _check_addresses
-from .._endpoint_file import DEFAULT_DIR
+from .._default_directory import default_directory
 from .._env_names import CONNECT, PREFIX, SECTIONS, variable_name
 from .._env_settings import (
     complete_sections,
@@ -57,6 +57,8 @@ class Environment:
     """Whether the nodes of other machines rely on this machine's."""
     names_directory: bool
     """Whether a variable has the whole path of the data directory."""
+    has_default_directory: bool
+    """Whether the machine's node has a data directory that neither a variable nor an argument names."""
     addresses: list[str]
     """The addresses to which the worker's client connects."""
     cluster: str
@@ -96,6 +98,7 @@ def read_environment(defaults: Defaults) -> Environment:
 
     Without members or seeds, they describe a single-node cluster on loopback. Raises `ConfigError`.
     """
+    default_dir = default_directory()  # first, because the beginning or end of a test run changes the variables
     variables = own_variables()
     given = parse_environment(variables, is_strict=True)
     is_client_only = CONNECT in variables
@@ -106,9 +109,10 @@ def read_environment(defaults: Defaults) -> Environment:
         warn_if_unprocessed(CONNECT, variables[CONNECT])
     else:
         _check_identity(node, variables, has_peers=has_peers)
+    has_default_directory = "data_dir" not in node and not is_client_only
     if not has_peers:
         address = node.get("advertise") or node.get("listen", "127.0.0.1:0")
-        node = {"id": 1, "members": {1: address}, "data_dir": DEFAULT_DIR} | node
+        node = {"id": 1, "members": {1: address}, "data_dir": default_dir} | node
     given["node"] = node
     sections = complete_sections({section: given.get(section, {}) for section in SECTIONS})
     node = sections["node"]
@@ -130,6 +134,7 @@ def read_environment(defaults: Defaults) -> Environment:
         node=None if is_client_only else node,
         has_peers=has_peers,
         names_directory=os.path.isabs(from_variables.get("data_dir", "")),
+        has_default_directory=has_default_directory,
         addresses=addresses,
         cluster=node.get("cluster", "default"),
         config=node["config"],
