@@ -14,6 +14,7 @@ import sys
 import pytest
 
 import aioraft
+from aioraft._binding._cluster._default_directory import default_directory
 from aioraft._binding._cluster._workers._socket import socket_path
 from aioraft.objects import Counter, Dict
 from tests.support.certificates import Authority
@@ -150,7 +151,7 @@ if sys.platform == "win32":
     async def test_neither_a_node_nor_a_client_uses_the_pipe_of_another_owner() -> None:
         if not ctypes.windll.shell32.IsUserAnAdmin():
             pytest.skip("only an administrator can give a pipe another owner")
-        path, descriptor = socket_path("aioraft-data/app"), ctypes.c_void_p()
+        path, descriptor = socket_path(default_directory()), ctypes.c_void_p()
         parse = ctypes.windll.advapi32.ConvertStringSecurityDescriptorToSecurityDescriptorW
         assert parse("O:BAD:(A;;GA;;;WD)", 1, ctypes.byref(descriptor), None)  # the administrators', and open to all
         attributes = ctypes.create_string_buffer(struct.pack("PPP", 24, descriptor.value, 0))

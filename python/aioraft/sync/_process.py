@@ -9,7 +9,8 @@ import threading
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
-from .. import _test_run  # noqa: F401 - it must register its `atexit` handler first, to run after the nodes have closed
+# Its `atexit` handler must be registered before ours, so that it runs after the nodes have closed.
+from .. import _test_run as _test_run
 from .._binding._cluster._state_machine_folder import is_any_folder_open
 from .._binding._errors import ConfigError
 from .._binding._runtime._os_abstraction import close_inherited_files, runtime

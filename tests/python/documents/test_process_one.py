@@ -61,10 +61,11 @@ async def test_sigterm_ends_an_example_that_runs_as_pid_1(
     arguments: tuple[str, ...], directory: str, tmp_path: pathlib.Path
 ) -> None:
     program = arguments if arguments[0] == "-m" else (str(ROOT / "examples" / arguments[0]), *arguments[1:])
+    outside_tests = {name: text for name, text in os.environ.items() if not name.startswith(("AIORAFT_", "PYTEST_"))}
     outer = await asyncio.create_subprocess_exec(
         *(*ISOLATED, "--kill-child", sys.executable, "-c", PRELUDE, *program),
         cwd=tmp_path,
-        env=os.environ | {"PYTHONPATH": str(ROOT / "examples"), "TMPDIR": str(tmp_path)},
+        env=outside_tests | {"PYTHONPATH": str(ROOT / "examples"), "TMPDIR": str(tmp_path)},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

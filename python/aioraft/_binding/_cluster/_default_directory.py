@@ -12,6 +12,7 @@ from typing import Final
 
 from ..._test_run import run_directory
 from .._errors import ConfigError
+from .._runtime import runtime
 
 DEFAULT_DIR: Final = "aioraft-data/app"
 
@@ -36,7 +37,7 @@ def refuse_subprocess_of_tests(variable: str) -> None:
     """
     if run_directory() is not None:
         return
-    if "PYTEST_CURRENT_TEST" in os.environ or any(map(_is_runner_command, _ancestor_commands())):
+    if "PYTEST_CURRENT_TEST" in runtime.environment() or any(map(_is_runner_command, _ancestor_commands())):
         raise ConfigError(
             f"a test has started this process, which must not use the application's data in {DEFAULT_DIR}: import "
             f"aioraft in the test and pass its environment on, or set {variable} to a temporary directory"

@@ -143,6 +143,14 @@ def test_a_run_leaves_the_developers_data_alone_and_removes_its_own(project, com
 
 
 @pytest.mark.slow
+def test_a_node_that_was_declared_before_the_run_uses_the_runs_directory(project):
+    project.write("test_runs.py", TEST)
+    project.output("-c", "import store, unittest; unittest.main('test_runs')")
+    assert not pathlib.Path(DEFAULT_DIR).exists()
+    assert not list(project.temporary.glob("aioraft-*"))
+
+
+@pytest.mark.slow
 def test_django_loads_its_applications_as_part_of_the_run(project):
     project.write("manage.py", MANAGE.replace("APPS)", "['shop'])"))
     project.write("shop.py", ADD)

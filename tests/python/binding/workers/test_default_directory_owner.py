@@ -36,7 +36,7 @@ async def add_one(machine, **defaults):
 
 OTHER_PROGRAMS = pytest.mark.parametrize(
     "other",
-    [Visits, functools.partial(Visits), lambda: Visits(), Database],  # noqa: PLW0108
+    [Visits, functools.partial(Visits), lambda: Visits(), Database],
     ids=["class", "partial", "factory", "database"],
 )
 
@@ -45,7 +45,7 @@ OTHER_PROGRAMS = pytest.mark.parametrize(
 @pytest.mark.mostly_slow()
 @OTHER_PROGRAMS
 async def test_another_class_is_refused(other):
-    await add_one(lambda: Stock())  # noqa: PLW0108
+    await add_one(lambda: Stock())
     with pytest.raises(aioraft.ConfigError, match="belongs to the state machine Stock"):
         await add_one(other)
     assert await add_one(Stock) == 2
@@ -87,7 +87,7 @@ async def test_scripts_share_the_directory_of_their_service():
         service._serve()
         assert await add_one(None) == 1
         assert await add_one(Stock) == 2
-        assert await add_one(lambda: Stock()) == 3  # noqa: PLW0108
+        assert await add_one(lambda: Stock()) == 3
         async with from_env(objects={"runs": (runs := Counter())}):
             assert await runs.add() == 1
 

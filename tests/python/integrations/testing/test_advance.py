@@ -18,6 +18,7 @@ import aioraft
 import aioraft.asgi
 import aioraft.sync
 from aioraft import _core
+from aioraft._binding._cluster._default_directory import default_directory
 from aioraft.coordination import Grant, Tick
 from aioraft.objects import Counter, Dict, Queue
 from aioraft.testing import TEST_CONFIG, Simulation, advance, advance_sync
@@ -177,7 +178,7 @@ def test_a_plain_test_moves_the_time_of_an_application(
         with TestClient(FastAPI(lifespan=lifespan)):
             advance_sync(node, YEAR_S)
             assert ticks.qsize() == run
-        shutil.rmtree("aioraft-data", ignore_errors=True)
+        shutil.rmtree(default_directory(), ignore_errors=True)
     with pytest.raises(aioraft.RaftError):
         advance_sync(node, 1)
 

@@ -11,7 +11,6 @@ import tempfile
 from typing import Final
 
 from ...._core import recorded
-from ...._test_run import run_directory
 from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._system import files
@@ -28,8 +27,11 @@ def prepare_directory(data_dir: str, environment: Environment) -> None:
 
     Warns of a likely mistake: a new, empty store at a path that no variable has given in full.
     """
-    is_temporary = environment.has_default_directory and run_directory() is not None
-    if files.create_durably(pathlib.Path(data_dir)) and not environment.names_directory and not is_temporary:
+    if (
+        files.create_durably(pathlib.Path(data_dir))
+        and not environment.names_directory
+        and not environment.is_temporary
+    ):
         _log.warning(
             "aioraft created a new, empty store in %s. To use another one, set %s to its absolute path",
             data_dir,

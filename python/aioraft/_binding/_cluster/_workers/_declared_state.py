@@ -90,7 +90,7 @@ class Declaration:
         if any(other.addresses != first.addresses for other in rest):
             raise ConfigError("other calls of from_env in this process name several nodes: give this one a data_dir")
         known = self._environment  # a relative path keeps its meaning if the process changes its folder
-        if known is None or (known.variables, known.defaults) != (first.variables, first.defaults):
+        if known is None or known.inputs != first.inputs:
             known = self._environment = first
         return known
 

@@ -35,11 +35,9 @@ class MachineClassGuard:
         its class, because it may open files that the node's own instance needs. Otherwise `check_machine` decides.
         """
         if self._class is None:
-            target = make_machine.func if isinstance(make_machine, functools.partial) else make_machine
-            if isinstance(target, type):
-                self._class = target
-            elif has_other_host and self._read() is not None:
-                self._class = type(make_machine())
+            self._class = _class_without_call(make_machine)
+        if self._class is None and has_other_host and self._read() is not None:
+            self._class = type(make_machine())
         self._check()
 
     def check_machine(self, machine: object) -> None:
@@ -72,3 +70,9 @@ class MachineClassGuard:
             return self._path.read_bytes().decode(errors="replace").strip()
         except OSError:
             return None
+
+
+def _class_without_call(make_machine: object) -> type | None:
+    """Return the class whose instances `make_machine` returns; None if it is a function."""
+    target = make_machine.func if isinstance(make_machine, functools.partial) else make_machine
+    return target if isinstance(target, type) else None

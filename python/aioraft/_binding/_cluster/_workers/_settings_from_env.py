@@ -12,7 +12,7 @@ from ..._config import Config, check_data_dir, check_socket_path
 from ..._errors import ConfigError, safe_repr
 from ..._runtime import runtime
 from .._client import _check_addresses
-from .._default_directory import default_directory
+from .._default_directory import DEFAULT_DIR, default_directory
 from .._env_names import CONNECT, PREFIX, SECTIONS, variable_name
 from .._env_settings import (
     complete_sections,
@@ -59,10 +59,17 @@ class Environment:
     """Whether a variable has the whole path of the data directory."""
     has_default_directory: bool
     """Whether the machine's node has a data directory that neither a variable nor an argument names."""
+    is_temporary: bool
+    """Whether that directory belongs to a test run."""
     addresses: list[str]
     """The addresses to which the worker's client connects."""
     cluster: str
     config: Config
+
+    @property
+    def inputs(self) -> tuple[Mapping[str, str], Defaults, bool]:
+        """All that decides these settings, except the working directory."""
+        return self.variables, self.defaults, self.is_temporary
 
     @property
     def data_dir(self) -> str | None:
@@ -98,7 +105,6 @@ def read_environment(defaults: Defaults) -> Environment:
 
     Without members or seeds, they describe a single-node cluster on loopback. Raises `ConfigError`.
     """
-    default_dir = default_directory()  # first, because the beginning or end of a test run changes the variables
     variables = own_variables()
     given = parse_environment(variables, is_strict=True)
     is_client_only = CONNECT in variables
@@ -110,6 +116,7 @@ def read_environment(defaults: Defaults) -> Environment:
     else:
         _check_identity(node, variables, has_peers=has_peers)
     has_default_directory = "data_dir" not in node and not is_client_only
+    default_dir = default_directory() if has_default_directory else DEFAULT_DIR
     if not has_peers:
         address = node.get("advertise") or node.get("listen", "127.0.0.1:0")
         node = {"id": 1, "members": {1: address}, "data_dir": default_dir} | node
@@ -135,6 +142,7 @@ def read_environment(defaults: Defaults) -> Environment:
         has_peers=has_peers,
         names_directory=os.path.isabs(from_variables.get("data_dir", "")),
         has_default_directory=has_default_directory,
+        is_temporary=default_dir != DEFAULT_DIR,
         addresses=addresses,
         cluster=node.get("cluster", "default"),
         config=node["config"],
