@@ -10,9 +10,11 @@ Importing aioraft imports this module in every test run, so it must not import t
 from __future__ import annotations
 
 import atexit
+import contextlib
 import dis
 import itertools
 import os
+import pathlib
 import shutil
 import sys
 import tempfile
@@ -26,6 +28,10 @@ VARIABLE: Final = "AIORAFT_TEST_RUN"
 _RUNNER_MODULES: Final = frozenset(
     {"_pytest.config", "_pytest.main", "unittest.main", "unittest.loader", "unittest.suite", "django.test.runner"}
 )
+_RUNNER_ARGUMENTS: Final = frozenset(
+    {(b"-m", b"unittest"), (b"manage.py", b"test"), (b"django-admin", b"test"), (b"django", b"test")}
+)
+"""Adjacent words on the command lines of test runners that set no variable."""
 
 
 class _Run:
@@ -78,6 +84,11 @@ def stop_exporting() -> None:
     os.environ.pop(VARIABLE, None)
 
 
+def is_started_by_tests() -> bool:
+    """Return whether there are other signs than `VARIABLE` that a test has started this process."""
+    return "PYTEST_CURRENT_TEST" in os.environ or any(map(_is_runner_command, _ancestor_commands()))
+
+
 @atexit.register
 def _remove_directory() -> None:
     """Remove the run's directory. `aioraft.sync` registers its handler later, and so has closed its nodes by now."""
@@ -128,3 +139,23 @@ def _is_test_script(frame: FrameType) -> bool:
     instructions = dis.get_instructions(frame.f_code)
     operands = (instruction.argval for instruction in instructions if instruction.opname != "EXTENDED_ARG")
     return any(pair in (("unittest", "main"), ("pytest", "main")) for pair in itertools.pairwise(operands))
+
+
+def _is_runner_command(arguments: list[bytes]) -> bool:
+    return not _RUNNER_ARGUMENTS.isdisjoint(itertools.pairwise(map(os.path.basename, arguments)))
+
+
+def _ancestor_commands() -> Iterator[list[bytes]]:
+    """On Linux, yield the command lines of this process's ancestors that are Python interpreters.
+
+    Others, such as `timeout` or a process manager, may have a runner's command among their arguments.
+    """
+    pid = os.getppid()
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        while pid > 0:
+            process = pathlib.Path("/proc", str(pid))
+            arguments = (process / "cmdline").read_bytes().split(b"\0")
+            if os.path.basename(arguments[0]).startswith(b"python"):
+                yield arguments
+            # The parent's ID is the second field after the name, which is in parentheses.
+            pid = int((process / "stat").read_bytes().rpartition(b")")[2].split()[1])

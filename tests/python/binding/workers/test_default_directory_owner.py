@@ -109,6 +109,18 @@ async def test_further_workers_of_a_program_do_not_call_its_factory(monkeypatch)
 
 @pytest.mark.asyncio
 @pytest.mark.slow
+async def test_a_factory_that_fails_beside_the_running_node_is_not_refused():
+    def make():
+        if service._node is not None:
+            raise BlockingIOError("the database is locked")
+        return Stock()
+
+    async with from_env(state_machine=Stock) as service:
+        assert await add_one(make) == 1
+
+
+@pytest.mark.asyncio
+@pytest.mark.slow
 @pytest.mark.parametrize("named_by", ["argument", "variable"])
 async def test_an_explicit_directory_accepts_any_class(named_by, record, monkeypatch):
     await add_one(Stock)

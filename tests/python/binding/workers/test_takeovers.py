@@ -100,11 +100,11 @@ def test_a_script_that_cannot_run_the_node_gives_it_back_and_uses_it():
 def test_a_server_that_lacks_code_uses_the_node_of_a_job_process(monkeypatch):
     attempts, totals, make = [], [], Build.make
 
-    def make_with_all_objects(build, settings):
+    def make_with_all_objects(build, *arguments):
         attempts.append(len(build.code))
         if len(build.code) < 2:
             raise aioraft.FatalError("the snapshot holds an object that this node was not given")
-        return make(build, settings)
+        return make(build, *arguments)
 
     async def main(process):
         await asyncio.sleep(5 * process.pid)

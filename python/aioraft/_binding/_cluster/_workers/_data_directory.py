@@ -11,7 +11,8 @@ import tempfile
 from typing import Final
 
 from ...._core import recorded
-from ..._errors import RaftError
+from ...._test_run import is_started_by_tests
+from ..._errors import ConfigError, RaftError
 from ..._runtime import runtime
 from ..._system import files
 from .._endpoint_file import FOLDER, LOCK_FILE, EndpointFile
@@ -38,6 +39,16 @@ def prepare_directory(data_dir: str, environment: Environment) -> None:
             variable_name(environment.variables, "data_dir"),
         )
     pathlib.Path(data_dir, FOLDER).mkdir(0o700, exist_ok=True)
+
+
+def check_test_isolation(environment: Environment) -> None:
+    """Raise `ConfigError` if a test's subprocess would use the default directory, because it lacks the test run's."""
+    if environment.has_default_directory and not environment.is_temporary and is_started_by_tests():
+        raise ConfigError(
+            f"a test has started this process, which must not use the application's data in {environment.data_dir}: "
+            "import aioraft in the test and pass its environment on, or set "
+            f"{variable_name(environment.variables, 'data_dir')} to a temporary directory"
+        )
 
 
 def is_log_locked(data_dir: str) -> bool:

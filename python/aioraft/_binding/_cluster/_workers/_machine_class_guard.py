@@ -27,6 +27,7 @@ class MachineClassGuard:
         self._variable = variable
         self._class: type | None = None
         """The class of this worker's state machine, once it is known."""
+        self._has_called_factory = False
 
     def check_worker(self, make_machine: Callable[[], object], *, has_other_host: bool) -> None:
         """Raise `ConfigError` if a worker with this class or factory belongs to another program.
@@ -36,8 +37,10 @@ class MachineClassGuard:
         """
         if self._class is None:
             self._class = _class_without_call(make_machine)
-        if self._class is None and has_other_host and self._read() is not None:
-            self._class = type(make_machine())
+        if self._class is None and has_other_host and not self._has_called_factory and self._read() is not None:
+            self._has_called_factory = True
+            with contextlib.suppress(Exception):  # the running node may hold a file that the factory needs
+                self._class = type(make_machine())
         self._check()
 
     def check_machine(self, machine: object) -> None:
