@@ -121,6 +121,18 @@ pub enum StorageError {
         /// The problem.
         detail: String,
     },
+    /// The log's directory has a file that could be mistaken for one of the log.
+    #[error(
+        "{} has the stray file \"{name}\", beside which the log cannot be opened safely. {advice}", path.display()
+    )]
+    StrayFile {
+        /// The log's directory.
+        path: PathBuf,
+        /// The file's name.
+        name: String,
+        /// What to do with it.
+        advice: String,
+    },
     /// The data directory, or a file in it, is no longer the one that the running node writes (rule D4).
     #[error(
         "{} was {how} while the node ran, so its next start would lack acknowledged writes: if the data directory was \
@@ -279,7 +291,11 @@ impl StorageError {
     pub fn is_damage(&self) -> bool {
         matches!(
             self,
-            Self::LostTail { .. } | Self::Damaged { .. } | Self::MissingGuard { .. } | Self::SnapshotRecord { .. }
+            Self::LostTail { .. }
+                | Self::Damaged { .. }
+                | Self::StrayFile { .. }
+                | Self::MissingGuard { .. }
+                | Self::SnapshotRecord { .. }
         )
     }
 

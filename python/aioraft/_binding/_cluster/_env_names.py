@@ -113,7 +113,7 @@ def check_names(environment: Mapping[str, str], *, is_strict: bool) -> None:
     `aioraft serve` has always started with one. So has every node with a variable for a port, which is only a warning.
     No message shows a value, which may be a secret.
     """
-    # `aioraft serve` ignores the short names beside a file or a long name, so a hint must keep to the kind in use.
+    # A hint keeps to the kind of names that is in use.
     suggests_short = is_strict or any(variable in LONG_NAMES for variable in environment)
     for variable in _unknown_variables(environment):
         is_long = variable.startswith(VARIABLE_PREFIX)

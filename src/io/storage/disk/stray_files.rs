@@ -54,12 +54,8 @@ pub(super) fn check(dir: &Path, listing: &Listing) -> Result<(), StorageError> {
              inspect` with each one in turn as {own}, and use the one whose log is undamaged and reaches furthest"
         ),
     };
-    let name = stray.file_name().unwrap_or_default().display();
-    let detail = format!(
-        "it has the stray file \"{name}\", beside which the log cannot be opened safely. {advice}. If the log is then \
-         reported as incomplete, data is missing"
-    );
-    Err(StorageError::damaged(log, detail))
+    let name = stray.file_name().unwrap_or_default().display().to_string();
+    Err(StorageError::StrayFile { path: log, name, advice })
 }
 
 /// The stray file with the lowest name. Renaming the files in that order leaves no gap in the log.
