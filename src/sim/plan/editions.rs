@@ -367,7 +367,7 @@ mod tests {
         assert_eq!(drawn(45), 0xef4be83db4164294);
         assert_eq!(drawn(46), 0x5390bb54e97a7db1);
         assert_eq!(drawn(47), 0xb21cfcff495d4dea);
-        assert_eq!(drawn(48), 0);
+        assert_eq!(drawn(48), 0xc0b8132e2b1c7453);
         assert_eq!(EDITION, 48, "a new edition needs a line of its own here");
     }
 }
