@@ -49,6 +49,10 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_node_stops_at_its_first_disk_error_and_the_others_continue",
         "disk::defect_11_a_batch_torn_in_its_middle_is_truncated_if_unacknowledged",
     ),
+    "a copy of a log file is left in the log's directory": (
+        "test_a_copy_is_refused_until_it_is_moved_away",
+        "test_a_copy_that_an_earlier_release_has_written_to_replaces_its_original",
+    ),
     "an older copy of the directory is restored": (
         "test_an_older_copy_of_the_directory_is_refused_by_the_others",
         "test_a_rolled_back_directory_is_refused_even_after_the_peers_restart",
@@ -209,6 +213,10 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_node_reports_a_peer_address_that_points_to_itself",
     ),
     "addresses change, even all simultaneously": ("test_a_cluster_works_after_a_restart_with_all_addresses_changed",),
+    "a running client's address passes to another cluster of the same name": (
+        "test_m11_a_client_does_not_use_an_unrelated_cluster_or_a_session_there",
+        "test_m11_a_client_resumes_its_session_when_its_cluster_returns",
+    ),
     "a name does not resolve, or resolves to a new address": (
         "test_an_unresolvable_host_name_is_reported_and_the_peer_can_still_connect",
     ),

@@ -1,16 +1,20 @@
 //! Texts for errors and logs: who leads, and why there is no connection, no leader, or no cluster yet.
 
 use crate::engine::{GroupId, NodeId};
+use crate::node::membership::bootstrap::Restraint;
 use crate::node::{Node, Routes};
 
 impl Node {
     /// Why the cluster is not formed yet.
     pub fn why_not_formed(&self, routes: &dyn Routes) -> String {
-        // A restraint is this node's own reason not to bootstrap, such as `join_only`.
-        if let Some(restraint) = self.restraint() {
-            return format!("the cluster is not formed yet: {restraint}");
-        }
         let missing = self.members.borrow().bootstrap.missing_initial_members();
+        // A restraint is this node's own reason not to bootstrap, such as `join_only`.
+        match self.restraint() {
+            // Listening ends by itself, so the missing members are the better explanation.
+            Some(Restraint::Listens) if !missing.is_empty() => {}
+            Some(restraint) => return format!("the cluster is not formed yet: {restraint}"),
+            None => {}
+        }
         let missing = missing.into_iter().filter(|peer| *peer != self.id).map(|peer| {
             let reason = self
                 .why_not_connected(peer, routes)

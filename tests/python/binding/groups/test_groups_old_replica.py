@@ -48,6 +48,7 @@ async def test_an_older_directory_that_lacks_entries_of_a_group_is_refused(
         index = first.status().commit
         data_dir, older = tmp_path / f"node-{last.id}", tmp_path / "older"
         shutil.copytree(data_dir, older)
+        (older / "LOCATION").unlink()  # so it does not find the original, and meets the peers
         await opened[2].propose(b"1")
         await last.aclose()  # by now the other nodes know how much this node has written
         assert first.status().commit == index  # only the group's log has grown since the copy, not the cluster's

@@ -520,7 +520,7 @@ async def frame(reader: asyncio.StreamReader) -> bytes:
     return header + await reader.readexactly(HEADER.unpack(header)[0])
 
 
-async def test_a_lost_formation_message_is_sent_again(tmp_path: pathlib.Path) -> None:
+async def test_a_lost_formation_message_is_sent_again() -> None:
     """A proxy drops all that node 1 sends to node 2 after the handshake, and later closes that connection.
 
     Node 1 must then repeat its message about forming the cluster.
@@ -557,7 +557,7 @@ async def test_a_lost_formation_message_is_sent_again(tmp_path: pathlib.Path) ->
             aioraft.Node(
                 id=number,
                 members=members,
-                data_dir=tmp_path / str(number),
+                data_dir=None,  # so the nodes do not first listen for an existing cluster
                 state_machine=Adder(),
                 listen=listening[number],
                 config=slow_elections,
