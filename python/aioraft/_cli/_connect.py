@@ -6,7 +6,7 @@ import argparse
 import functools
 import os
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from aioraft import _core
@@ -137,7 +137,7 @@ def call_cluster(
     """
     failures: list[str] = []
     connect = admin_client_factory(arguments, is_for_one_node=is_for_one_node)
-    for address in arguments.nodes:
+    for address in arguments.nodes if is_for_one_node else _members_first(arguments.nodes, connect):
         try:
             return _call_following_redirects(connect, address, arguments.timeout, call)
         except AdminError as error:
@@ -148,6 +148,22 @@ def call_cluster(
     if arguments.tls_ca is None and any("TLS only" in it for it in failures):
         failures.append("for this command, set AIORAFT_TLS_CERT, AIORAFT_TLS_KEY and AIORAFT_TLS_CA")
     raise CommandError("; ".join(failures), ExitStatus.UNREACHABLE)
+
+
+def _members_first(addresses: Sequence[str], connect: Callable[[str], _core.AdminClient]) -> Iterator[str]:
+    """Yield the addresses in order, but last those of nodes without a cluster, such as one that has lost its disk."""
+    postponed: list[str] = []
+    for address in addresses:
+        if len(addresses) > 1 and _lacks_cluster(connect(address)):
+            postponed.append(address)
+        else:
+            yield address
+    yield from postponed
+
+
+def _lacks_cluster(client: _core.AdminClient) -> bool:
+    kind, _, lineage = client.probe(_CHOICE_TIMEOUT_S)
+    return kind == "node" and int(lineage, 16) == 0
 
 
 def exit_status_of_admin(error: AdminError) -> ExitStatus:

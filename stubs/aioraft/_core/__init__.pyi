@@ -387,7 +387,7 @@ class DriverHandle:
     calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._restart_replay_check.ReplayCheck`.
     `metadata_snapshots` says that the state machine has `make_durable`, so that the node takes metadata snapshots.
     """
-    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, metadata_snapshots: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0, is_machine_unused: "bool" = False, seeds: "list[str] | None" = None, hooks: "object" = None) -> DriverHandle: ...
+    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, metadata_snapshots: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0, is_machine_unused: "bool" = False, seeds: "list[str] | None" = None, hooks: "object" = None, has_new_port: "bool" = False) -> DriverHandle: ...
     def _dispatch(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
@@ -526,6 +526,11 @@ class DriverHandle:
         Return the peers whose event loop hangs. Never waits.
         """
     @property
+    def initial_members(self, /) -> list[int]:
+        """
+        For nodes: the IDs of the members that have bootstrapped the cluster; empty until they have agreed to.
+        """
+    @property
     def is_applying(self, /) -> bool:
         """
         Whether the node still applies entries: it has not failed, and the `drain` timeout of `close` has not passed.
@@ -571,7 +576,8 @@ class DriverHandle:
     @property
     def lineage(self, /) -> int:
         """
-        For nodes: the number that distinguishes the cluster from others of its name; 0 until it has bootstrapped.
+        The number that distinguishes the cluster from others of its name; 0 until it has bootstrapped, or a client has
+        reached it.
         """
     def locks(self, /, most: "int", name: "str | None" = None) -> Future[list[tuple[str, int, int, int | None, int, str]]]:
         """

@@ -14,7 +14,7 @@ use crate::engine::membership::bootstrap::{BootstrapReport, BootstrapStage, Clus
 use crate::ids::WHOLE_LOG;
 use crate::messages::Source;
 use crate::mutants::{self, Mutant};
-use crate::node::{Node, Output, Packet, Routes, WriteTask};
+use crate::node::{BootstrapGuard, Node, Output, Packet, Routes, WriteTask};
 
 /// How often a node reports its stage of forming the cluster to its peers until it is formed. A report can be lost with
 /// its connection.
@@ -66,6 +66,9 @@ impl Node {
                 let lowest = initial_members.keys().map(|initial_member| members.stated_version(*initial_member)).min();
                 let version = lowest.unwrap_or(0).max(members.bootstrap.reported_bootstrap_version());
                 members.record.bootstrap_version = version;
+                if self.settings.name.is_none() && self.settings.bootstrap_guard != BootstrapGuard::Off {
+                    members.record.bootstrapped_at_ns = self.now.clock.wall_ns;
+                }
             }
             members.record.stage = stage.clone();
             members.next_record()

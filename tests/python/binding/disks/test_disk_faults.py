@@ -352,6 +352,7 @@ class Stopped:
         self.files = {
             path.relative_to(folder): path.read_bytes() for path in sorted(folder.rglob("*")) if path.is_file()
         }
+        self.files.pop(pathlib.Path("LOCATION"), None)  # so a copy does not look for its original
         self.acknowledged = acknowledged
         self.guarded = guarded  # how many of these commands the guard file records as synced
 

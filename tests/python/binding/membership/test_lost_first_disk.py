@@ -8,7 +8,7 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft import _core
+from aioraft import _cli, _core
 from aioraft.testing import TEST_CONFIG, Cluster
 from tests.support.machines import Kept
 from tests.support.processes import DEADLINE_S, reserved_addresses
@@ -101,12 +101,26 @@ async def test_m5_several_initial_members_on_empty_disks_do_not_serve_beside_a_l
     await assert_refuses(machines.nodes[1])
 
 
-async def test_m5_a_second_cluster_stops_when_it_is_reached_and_does_not_start_again(machines):
+async def test_m5_the_first_node_remembers_its_former_cluster_while_that_is_down(machines):
+    await machines.grow()
+    await machines.lose_disks(1)
+    await assert_refuses(await machines.start(1))
+    await machines.stop(1, 2, 3)
+    await assert_refuses(await machines.start(1))
+    await machines.lose_disks(1)
+    assert await (await machines.start(1)).propose(b"1") == 1
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_m5_a_second_cluster_stops_when_it_is_reached_and_does_not_start_again(machines, is_restarted):
     await machines.grow()
     await machines.stop(2, 3)
     await machines.lose_disks(1)
     second = await machines.start(1)
     assert await second.propose(b"5") == 5
+    if is_restarted:
+        await machines.stop(1)
+        second = await machines.start(1)
     await machines.start(2)
     with pytest.raises(aioraft.FatalError, match="second cluster.*replace the member"):
         await asyncio.wait_for(second.wait_stopped(), DEADLINE_S)
@@ -120,7 +134,7 @@ async def test_m5_a_second_cluster_stops_when_it_is_reached_and_does_not_start_a
 @pytest.mark.slow
 @pytest.mark.real_time
 async def test_m5_a_second_cluster_on_a_real_disk_is_marked(machines):
-    await test_m5_a_second_cluster_stops_when_it_is_reached_and_does_not_start_again(machines)
+    await test_m5_a_second_cluster_stops_when_it_is_reached_and_does_not_start_again(machines, is_restarted=True)
 
 
 @pytest.mark.slow
@@ -130,6 +144,23 @@ async def test_m5_an_in_memory_first_node_stops_when_its_former_peers_reach_it(m
     again = await machines.start(1, data_dir=None)
     with pytest.raises(aioraft.FatalError, match="second cluster"):
         await asyncio.wait_for(again.wait_stopped(), DEADLINE_S)
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+async def test_m5_commands_pass_over_the_node_that_has_lost_its_disk(machines, capsys):
+    await machines.grow()
+    await machines.lose_disks(1)
+    await machines.start(1)
+
+    async def run(*arguments, nodes):
+        addresses = ",".join(machines.addresses[number] for number in nodes)
+        return await asyncio.to_thread(_cli.main, [*arguments, "--node", addresses])
+
+    assert await run("backup", str(machines.folder / "backup"), nodes=[1, 2]) == 0
+    capsys.readouterr()
+    assert await run("status", nodes=[1, 4]) != 0
+    assert "not formed" in capsys.readouterr().out
 
 
 # What is sound
@@ -144,17 +175,12 @@ async def assert_survives_old_member(machines, node, total):
 
 @pytest.mark.slow
 @pytest.mark.real_time
-@pytest.mark.parametrize("since", ["restarted", "grown"])
-async def test_m5_an_old_member_does_not_stop_a_new_cluster_that_is_in_use(machines, since):
+async def test_m5_an_old_member_does_not_stop_a_new_cluster_that_has_grown(machines):
     await machines.grow()
     await machines.stop(2, 3)
     await machines.lose_disks(1)
     await (await machines.start(1)).propose(b"5")
-    if since == "restarted":
-        await machines.stop(1)
-        await machines.start(1)
-    else:
-        await machines.add(4, through=1)
+    await machines.add(4, through=1)
     await assert_survives_old_member(machines, machines.nodes[1], 5)
 
 

@@ -335,7 +335,7 @@ async def test_connections_that_silently_drop_all_data_are_replaced(nodes: Nodes
             number: await stack.enter_async_context(tunnel.running()) for number, tunnel in tunnels.items()
         }
         for number, address in listening.items():
-            await nodes.start(number, listen=address)
+            await nodes.start(number, listen=address, data_dir=None)
         async with asyncio.timeout(DEADLINE_S):
             await asyncio.gather(*(node.ready() for node in nodes.running))
         await until(

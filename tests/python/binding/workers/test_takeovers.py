@@ -143,3 +143,29 @@ def test_all_workers_open_groups_with_their_own_code_right_after_their_start(mon
 
     World(1, processes=3, workers=2, main=main).play(lambda: asyncio.sleep(29))
     assert sorted(totals) == [1, 2, 3, 4, 5, 6]
+
+
+@pytest.mark.slow
+def test_a_worker_creates_no_empty_store_in_place_of_a_directory_that_was_moved():
+    counters = {}
+
+    async def main(process):
+        counters[process] = Counter()
+        async with aioraft.Node.from_env(objects={"hits": counters[process]}):
+            await asyncio.Future()
+
+    async def script():
+        (machine,) = world.machines
+        await asyncio.sleep(5)
+        host = host_of(machine)
+        await host.call(lambda: counters[host].add(100))
+        data_dir = pathlib.Path(machine.data_dir)
+        moved = data_dir.rename(data_dir.with_name("moved"))
+        host.kill()
+        (other,) = machine.processes
+        with pytest.raises(aioraft.RaftError, match="deleted or moved"):
+            await other.call(lambda: counters[other].value(timeout=10))
+        moved.rename(data_dir)
+        assert await other.call(lambda: counters[other].add(timeout=60)) == 101
+
+    (world := World(1, processes=1, workers=2, main=main)).play(script)

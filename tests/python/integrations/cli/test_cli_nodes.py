@@ -189,6 +189,9 @@ async def test_redirects_are_limited_and_the_error_names_a_leader_that_refuses(
         def __init__(self, address: str, *, cluster: str, tls: None) -> None:
             self._address = address
 
+        def probe(self, timeout: float) -> tuple[str, int, str]:
+            return "node", 1, "7"
+
         def transfer_leader(self, to: int | None, timeout: float, group: None) -> int:
             asked.append(self._address)
             answer = answers[self._address]

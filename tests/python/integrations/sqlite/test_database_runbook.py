@@ -107,7 +107,7 @@ async def test_a_fixed_or_previous_build_serves_after_an_endless_migration_is_sk
         await typed("replay", *data_dirs, "--skip", index, "--force")
 
         for build, (migrations, total) in NEXT_BUILDS.items():
-            shutil.copytree(tmp_path / "bad", tmp_path / build, ignore=shutil.ignore_patterns("*.sock"))
+            shutil.copytree(tmp_path / "bad", tmp_path / build, ignore=shutil.ignore_patterns("*.sock", "LOCATION"))
             async with running(program, members, tmp_path / build, migrations) as processes:
                 assert [int(await process.stdout.readline()) for process in processes] == [total] * 3
                 exit_status, _ = await status_with(f"the latest is {list(migrations)[-1]!r}", 1)

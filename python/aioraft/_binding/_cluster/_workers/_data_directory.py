@@ -51,6 +51,17 @@ def check_test_isolation(environment: Environment) -> None:
         )
 
 
+def check_still_in_place(data_dir: str) -> None:
+    """Raise `ConfigError` if the directory has gone since `prepare_directory`. The only member would otherwise
+    bootstrap an empty store in its place.
+    """
+    if not os.path.isdir(os.path.join(data_dir, FOLDER)):
+        raise ConfigError(
+            f"the data directory {data_dir} was deleted or moved while this worker ran: put it back, or restart all "
+            "workers with its new path"
+        )
+
+
 def is_log_locked(data_dir: str) -> bool:
     """Return whether some process, possibly this one, holds the lock that a node takes on its data directory."""
     with contextlib.suppress(OSError), open(os.path.join(data_dir, "LOCK"), "r+b") as file:
