@@ -43,7 +43,7 @@ class RemoteWait:
         """Return the result of a query once the node has an event of this `kind`.
 
         With `resumes`, the node goes on waiting if the call is cancelled, and the next equal call gets that answer.
-        Such a wait continues from a position in the log. It raises `DeclinedError` if the cluster is replaced meanwhile.
+        Such a wait continues from a position in the log, so it raises `DeclinedError` if the cluster is replaced.
         """
 
         async def send(encoded_query: bytes) -> tuple[int, bytes]:

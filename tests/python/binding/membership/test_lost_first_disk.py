@@ -65,7 +65,7 @@ async def machines(tmp_path):
 
 
 async def assert_refuses(node):
-    with pytest.raises(aioraft.RaftError, match="existing cluster.*replace it") as raised:
+    with pytest.raises(aioraft.RaftError, match=r"existing cluster.*replace it") as raised:
         await node.propose(b"5", timeout=4 * LISTENS_S)
     assert raised.value.outcome is aioraft.Outcome.NOT_COMMITTED
 
@@ -122,10 +122,10 @@ async def test_m5_a_second_cluster_stops_when_it_is_reached_and_does_not_start_a
         await machines.stop(1)
         second = await machines.start(1)
     await machines.start(2)
-    with pytest.raises(aioraft.FatalError, match="second cluster.*replace the member"):
+    with pytest.raises(aioraft.FatalError, match=r"second cluster.*replace the member"):
         await asyncio.wait_for(second.wait_stopped(), DEADLINE_S)
     await machines.stop(1, 2)
-    with pytest.raises(aioraft.ConfigError, match="replace the member.*SECOND_CLUSTER"):
+    with pytest.raises(aioraft.ConfigError, match=r"replace the member.*SECOND_CLUSTER"):
         await machines.start(1)
     (machines.folder / "1" / "SECOND_CLUSTER").unlink()
     assert await (await machines.start(1)).propose(b"0") == 5

@@ -146,7 +146,7 @@ def test_all_workers_open_groups_with_their_own_code_right_after_their_start(mon
 
 
 @pytest.mark.slow
-def test_a_worker_creates_no_empty_store_in_place_of_a_directory_that_was_moved():
+def test_a_worker_creates_no_empty_store_in_place_of_a_directory_that_was_moved(caplog):
     counters = {}
 
     async def main(process):
@@ -163,8 +163,9 @@ def test_a_worker_creates_no_empty_store_in_place_of_a_directory_that_was_moved(
         moved = data_dir.rename(data_dir.with_name("moved"))
         host.kill()
         (other,) = machine.processes
-        with pytest.raises(aioraft.RaftError, match="deleted or moved"):
+        with pytest.raises(aioraft.ReadTimeoutError):
             await other.call(lambda: counters[other].value(timeout=10))
+        assert "deleted or moved while this worker ran" in caplog.text
         moved.rename(data_dir)
         assert await other.call(lambda: counters[other].add(timeout=60)) == 101
 
