@@ -379,10 +379,10 @@ NO_LEADER: Final = "there was no leader: is a majority of the members running, a
 def why_no_leader(status: Status) -> str:
     """Return the likely reason why a node has no leader, or advice, for the end of a timeout's error message."""
     troubles = describe_disconnected_peers(status)
+    if status.role == "forming" and troubles:
+        return f"the cluster is not formed yet: all initial members must connect first; {troubles}"
     if status.role == "forming":
-        return (
-            f"the cluster is not formed yet: all initial members must connect first; {troubles or 'it is being formed'}"
-        )
+        return "the cluster is not formed yet; if that lasts, the node's log says why"
     if troubles:
         return f"it is not connected to {troubles}"
     return "check that a majority of members is up"

@@ -200,6 +200,23 @@ async def test_m5_an_old_member_does_not_stop_a_restored_cluster_which_starts_wi
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("mistake", ["lists", "adds"])
+async def test_m5_a_cluster_that_dials_a_lone_node_by_mistake_does_not_stop_it(machines, mistake):
+    lone = await machines.start(2, listed=[])
+    await lone.propose(b"5")
+    for number in (1, 3):
+        await machines.start(number, listed=[1, 3])
+    await machines.nodes[1].propose(b"100")
+    if mistake == "adds":
+        await machines.nodes[1].add_learner(2, machines.addresses[2])
+    else:
+        await machines.stop(1, 3)
+        await machines.start(1, listed=[2, 3])  # without a leader, it dials all listed nodes
+    await asyncio.sleep(4 * LISTENS_S)
+    assert await lone.propose(b"0") == 5
+
+
+@pytest.mark.slow
 async def test_m5_members_that_all_lose_their_data_in_turn_bootstrap_a_new_cluster(machines):
     everyone = (1, 2, 3)
     for number in everyone:
