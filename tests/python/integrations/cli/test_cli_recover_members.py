@@ -51,7 +51,6 @@ class Site:
         async with self.node(1) as first, self.node(2), self.node(3) as third:
             await first.propose(b"1", timeout=DEADLINE_S)
             await third.read_barrier(timeout=DEADLINE_S)
-            # A peer is recorded once this node has dialled it, which it may do after the peer has dialled.
             await until(lambda: all(peer.connected for peer in third.status().peers), "node 3 to connect")
 
     def listen(self, number: int) -> socket.socket:
@@ -217,3 +216,12 @@ async def test_dead_members_with_tls_need_no_certificate(site: Site) -> None:
     site.tls = Authority(site.folder).tls("node")
     await site.run_and_stop()
     await site.recover("--yes")
+
+
+async def test_members_are_asked_even_if_the_node_crashed_right_after_it_met_them(raft_cluster, tmp_path, capsys):
+    async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
+        await cluster.crash(1)
+        arguments = ["recover", str(tmp_path / "node-1"), "--yes"]
+        assert await asyncio.to_thread(_cli.main, [*arguments, "--assume-stopped"]) == Status.REFUSED
+        assert "still running" in capsys.readouterr().err
+    assert await asyncio.to_thread(_cli.main, arguments) == Status.OK
