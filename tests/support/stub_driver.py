@@ -23,7 +23,6 @@ class StubCore:
     def __init__(self) -> None:
         self.stopped: BaseException | None = None
         self.applied = 0
-        self.lineage = 1
         self.log: list[aioraft.Entry] = []
         self.read_gate: asyncio.Future[None] | None = None
         self.leadership: tuple[int, int, int | None, int | None] = (1, 0, None, None)

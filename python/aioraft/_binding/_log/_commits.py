@@ -63,8 +63,11 @@ class Commits(AsyncIterator["Entry"]):
     def __init__(self, log: Log, after: int | None) -> None:
         self._log = log
         self._driver = log.driver()
-        self._cluster = ClusterTracker()
-        self._cluster.follow(self._driver)
+        self._cluster: ClusterTracker | None = None
+        """None on a node, which never changes its cluster."""
+        if log.nearest.is_remote:
+            self._cluster = ClusterTracker()
+            self._cluster.follow(self._driver)
         self._start = SubscriptionStart[int].now(log, None, None, read_index) if after is None else None
         """Finds the first position of an iteration "from now on". None once that is known."""
         after = self._driver.applied if after is None else after
@@ -125,6 +128,8 @@ class Commits(AsyncIterator["Entry"]):
                 await self._move_to_start(self._start)
             if self._is_ahead:
                 await self._check_position()
+            if self._cluster is None:
+                return await self._log.wait(self._read)
             if not self._cluster.has_changed(self._driver):
                 entries = await self._log.wait(self._read)
                 if not self._cluster.has_changed(self._driver):
