@@ -225,3 +225,14 @@ async def test_members_are_asked_even_if_the_node_crashed_right_after_it_met_the
         assert await asyncio.to_thread(_cli.main, [*arguments, "--assume-stopped"]) == Status.REFUSED
         assert "still running" in capsys.readouterr().err
     assert await asyncio.to_thread(_cli.main, arguments) == Status.OK
+
+
+async def test_a_dead_member_that_the_node_could_never_dial_blocks_nothing(site: Site) -> None:
+    members = {number: site.members[number] for number in (1, 3)}
+    # Node 1 listens at another address than it advertises, as behind a firewall, so only it opens connections.
+    hidden = aioraft.Node(
+        id=1, members=members, listen=site.members[2], data_dir=None, state_machine=Adder(), config=config(None)
+    )
+    async with hidden, site.node(3, members) as third:
+        await third.propose(b"1", timeout=DEADLINE_S)
+    assert await asyncio.to_thread(_cli.main, ["recover", str(site.folder / "3"), "--yes"]) == Status.OK
