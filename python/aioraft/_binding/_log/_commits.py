@@ -57,7 +57,8 @@ class Commits(AsyncIterator["Entry"]):
 
     The iteration ends when the node is closed. It raises `FatalError` if the node stops on a fatal error, and
     `Compacted` if the log no longer has the next entries, or if the position is from entries lost in a recovery, from a
-    removed group, or beyond the cluster's commit index. Only one task may iterate at a time.
+    removed group, from a cluster that a client has left for its successor, or beyond the cluster's commit index. Only
+    one task may iterate at a time.
     """
 
     def __init__(self, log: Log, after: int | None) -> None:
