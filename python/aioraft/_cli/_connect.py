@@ -237,9 +237,10 @@ def _call_following_redirects(
                 address, reason = error.leader_address, str(error)
                 redirects += 1
             elif reason is not None and error.kind in ("unreachable", "turned-away"):
-                raise CommandError(
+                # The caller goes on with its next address, which may lead to that node by another route.
+                raise AdminError(
                     f"{reason}; the request to {address} failed, so run the command on that machine: {error}",
-                    ExitStatus.UNREACHABLE,
+                    "unreachable",
                 ) from error
             else:
                 raise

@@ -24,7 +24,7 @@ from .._binding._wire._status import PeerStatus, Status, describe_disconnected_p
 # when it has to say why the node is not ready.
 _READY_TIMEOUT_S: Final = 0.5
 _SLOW_WRITE_CHECK_S: Final = 0.35
-_COMPARISON_POLLS: Final = 15
+_COMPARISON_POLLS: Final = 20
 _POLL_S: Final = 0.02
 _HOLDERS_MAX: Final = 100
 """The maximum number of lock holders in the state that is sent to the dashboard every second."""
@@ -164,14 +164,14 @@ async def _is_excused_by_slow_write(node: Calls[Any]) -> bool:
 async def _why_diverged(node: Calls[Any]) -> str | None:
     """Return why a possible divergence makes the node unready, or None (rule H7).
 
-    If `apply` has raised while the node caught up, its first probes briefly wait for the comparison of replicas.
+    A new build may have applied the commands that it had missed differently, so its first probes wait for a comparison.
     """
     for _ in range(_COMPARISON_POLLS):
         reason, is_undecided = await node._probe_readiness(_READY_TIMEOUT_S)
         if reason is not None or not is_undecided:
             return reason
         await asyncio.sleep(_POLL_S)
-    return None
+    return "the node is comparing its replica with the others"
 
 
 def _why_unavailable(status: Status) -> str | None:

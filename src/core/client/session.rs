@@ -98,6 +98,8 @@ pub(super) struct DialFailures {
     pub keeps_dialling: bool,
     /// Why the last attempt to reach a node has failed.
     pub last_error: Option<String>,
+    /// Why a worker's own node last turned it away, until it serves the worker again.
+    pub own_node_refusal: Option<String>,
     pub log_limiter: LogLimiter<Duration>,
 }
 
@@ -273,6 +275,8 @@ impl<C: Connection> Client<C> {
             Request::Alarm { .. }
             | Request::Replay(_)
             | Request::ReportDifference { .. }
+            | Request::ReportDivergence { .. }
+            | Request::ReportStanding { .. }
             | Request::ReportUnswitched { .. }
             | Request::ReportAccepted
             | Request::ReportMachineUsed
@@ -402,7 +406,10 @@ impl<C: Connection> Client<C> {
             }
             (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
             _ if self.failover.is_confined() => NOT_ADMITTED.to_owned(),
-            (_, Some(error)) => format!("no node was reached: {error}"),
+            (_, Some(error)) => match &self.failures.own_node_refusal {
+                Some(refusal) if !error.contains(refusal) => format!("{refusal}; no other node was reached: {error}"),
+                _ => format!("no node was reached: {error}"),
+            },
             (Some(link), None) => no_session(link),
             (None, None) => "no node has been reached yet".to_owned(),
         }

@@ -176,7 +176,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         return f"{self._display_name} is stopped permanently: see its log, and restart the process"
 
     async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
-        """Return the answer of this host's node to a readiness probe (`Readiness.answer_probe`). A client has none."""
+        """Return the answer of this host's node to a readiness probe (`Quarantine.answer_probe`). A client has none."""
         return None, False
 
     async def _aioraft_stays_ready(self, seconds: float) -> bool | None:

@@ -10,6 +10,7 @@ from .._wire._outcomes import ServingReplica
 from ._checks._apply_failures import ApplyFailures
 from ._checks._restart_replay_check import ReplayCheck
 from ._checks._row_checks import RowChecks
+from ._checks._state_comparison import StateComparison
 from ._result_copies import ResultCopies
 from ._upgrades import Upgrades
 
@@ -32,6 +33,7 @@ class DriverHooks:
     has_schedule: bool
     """Whether the state machine has `scheduled_command`, which needs the cluster time of the last entry."""
     replay: ReplayCheck | None
+    comparison: StateComparison
     failures: ApplyFailures | None
     row_checks: RowChecks | None
     result_copies: ResultCopies | None

@@ -15,7 +15,7 @@ from .._embedded_database import EmbeddedDatabase
 from .._runtime import runtime
 from .._state_machine import StateMachine, declared_classes
 from .._wire._status import MachineStatus, MigrationStatus
-from ._checks._divergence_readiness import Readiness
+from ._checks._quarantine import Quarantine
 
 _RECENT_NS: Final = 300 * 10**9
 """For how long after its entry an exception counts as recent."""
@@ -36,7 +36,8 @@ class MachineHealth:
 
     def __init__(self, folder: pathlib.Path | None) -> None:
         """`folder` is the directory of the state machine's files, if it has one."""
-        self.readiness: Readiness | None = None
+        self.quarantine: Quarantine | None = None
+        """That of the main log."""
         self._sqlite_releases: dict[int, str] = {}
         """This node's SQLite release, by its ID. The driver (the Rust side) adds those of the peers."""
         self._database: EmbeddedDatabase | None = None
@@ -108,7 +109,7 @@ class MachineHealth:
             last_exception=self._last_exception,
             has_recent_exception=self._has_recent_exception(),
             schedule_trouble=self._describe_schedules(),
-            readiness_trouble=None if self.readiness is None else self.readiness.review(driver),
+            readiness_trouble=None if self.quarantine is None else self.quarantine.trouble,
             sqlite_releases=self._sqlite_releases,
             snapshot_trouble=self._describe_snapshots(),
             migrations=None if self._migration_status is None else self._migration_status(driver.applied),

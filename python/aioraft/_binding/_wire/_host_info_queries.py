@@ -30,7 +30,7 @@ class HasReplicas(NamedTuple):
 
 
 class ProbeReadiness(NamedTuple):
-    """Is the node ready, or has it diverged from the majority? Answered by `Readiness.answer_probe`."""
+    """Is the node ready, or has it diverged from the majority? Answered by `Quarantine.answer_probe`."""
 
 
 class StaysReady(NamedTuple):

@@ -17,7 +17,7 @@ from aioraft._binding._wire._entries import plain_index
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
-from .._disk._backup import describe_download
+from .._disk._backup import describe_download, doubt_about_state
 from .._output import format_groups, write_notice
 from .._parser import Parser
 from .._temp_files_and_progress import as_regular_file, display_name, progress, temporary_path
@@ -157,7 +157,10 @@ def _download_contents(arguments: argparse.Namespace) -> _Contents:
     """Read the objects from a temporary backup, so that those of each log are as of the same entry."""
 
     def download(client: _core.AdminClient, timeout: float) -> None:
+        doubt = doubt_about_state(client.status(timeout), stale=False)
         client.backup(path, False, _wants_everything(arguments), timeout, arguments.group)
+        if doubt is not None:
+            write_notice("aioraft export", doubt)
 
     with temporary_path("export") as path:
         try:

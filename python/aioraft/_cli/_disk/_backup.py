@@ -11,7 +11,8 @@ import json
 import os
 import shutil
 import sys
-from typing import Final, TypeAlias, TypedDict, cast
+from collections.abc import Mapping
+from typing import Any, Final, TypeAlias, TypedDict, cast
 
 from aioraft import _core
 from aioraft._binding._cluster._env_settings import command_variable
@@ -155,13 +156,11 @@ def _download(arguments: argparse.Namespace, path: str) -> Backup:
             if not is_last_node:
                 raise AdminError(f"its application is stalled in {stall}", "turned-away")
             write_notice("aioraft backup", f"waiting for the node's application, which is stalled in {stall}")
-        if (difference := status["difference"]) is not None and not is_only_missing_report(difference):
-            write_notice(
-                "aioraft backup",
-                f"warning: the replicas have diverged, and this backup has the state of node {status['id']}, which may "
-                f"be the wrong one. Keep your earlier backups. The node reports: {difference}",
-            )
-        return client.backup(path, stale, True, timeout)
+        doubt = doubt_about_state(status, stale=stale)
+        saved = client.backup(path, stale, True, timeout, is_disputed=doubt is not None)
+        if doubt is not None:
+            write_notice("aioraft backup", doubt)
+        return saved
 
     try:
         if arguments.base is not None:
@@ -191,6 +190,22 @@ def _download(arguments: argparse.Namespace, path: str) -> Backup:
         groups_without_copy=lacking,
         time=None if wall_ns is None else exact_time(wall_ns),
         kept=kept_path,
+    )
+
+
+def doubt_about_state(status: Mapping[str, Any], *, stale: bool) -> str | None:
+    """Return a warning if a backup through the node with this status may have a diverged state; otherwise None.
+
+    Unless the backup is `stale`, a replica that differs from a majority leaves it to a member of that majority.
+    """
+    difference = status["difference"]
+    if difference is None or is_only_missing_report(difference):
+        return None
+    if status["standing"] == "majority" or (status["standing"] == "minority" and not stale):
+        return None
+    return (
+        f"warning: the replicas have diverged, and this is the state of node {status['id']}, which no majority is "
+        f"known to share. The node reports: {difference}"
     )
 
 

@@ -72,7 +72,7 @@ impl Engine {
     fn submit_calls(&mut self, now: Now) -> Result<(), Fault> {
         self.continue_transfer();
         // Some commands are held back until they are safe to propose.
-        self.release_first_commands();
+        self.release_held_commands();
         self.release_deferred();
         self.send_proposals(now)?;
         for (token, failure) in self.calls.proposals.take_ended() {

@@ -182,7 +182,7 @@ impl Engine {
         };
         // A build without the state machine could not start from a metadata snapshot.
         self.snapshots.takes_metadata_snapshots = state.is_durable && !state.own.is_unused();
-        self.release_first_commands();
+        self.release_held_commands();
     }
 
     /// The connection to `peer` has ended. If it has no state machine, it gets an election timeout to return: a broken
@@ -232,9 +232,24 @@ impl Engine {
         (!is_certain).then_some(FirstCommandObstacle::TooFewConnected)
     }
 
-    /// Whether `command` must be passed to [`Self::hold_first_command`] instead of being proposed.
+    /// Whether `command` must be passed to [`Self::hold_command`] instead of being proposed. The commands of a
+    /// quarantined replica wait in the same way (rule H7).
     #[inline]
-    pub(super) fn is_first_command(&self, command: &Command) -> bool {
+    pub(super) fn must_hold(&self, command: &Command) -> bool {
+        self.is_first_command(command) || self.quarantine().is_some() && command.kind().has_result()
+    }
+
+    /// Why the held commands wait, for their timeout errors; `None` if the usual reason says more, as without a leader.
+    pub(in crate::engine) fn why_held(&self) -> Option<String> {
+        if let Some(reason) = self.quarantine() {
+            return Some(reason.to_owned());
+        }
+        self.leader().0?;
+        self.first_command_obstacle().map(|obstacle| obstacle.to_string())
+    }
+
+    #[inline]
+    fn is_first_command(&self, command: &Command) -> bool {
         self.first_command.is_awaited && command.kind().is_for_application()
     }
 
@@ -247,26 +262,28 @@ impl Engine {
         self.first_command_obstacle().map(|obstacle| obstacle.to_string())
     }
 
-    /// Keeps a command until [`Self::release_first_commands`] proposes it, or until its deadline.
-    pub(super) fn hold_first_command(&mut self, caller: Waiter, command: Command, term: Option<u64>) {
-        self.calls.first_commands.push(caller, HeldCommand { command, term });
+    /// Keeps a command until [`Self::release_held_commands`] proposes it, or until its deadline.
+    pub(super) fn hold_command(&mut self, caller: Waiter, command: Command, term: Option<u64>) {
+        self.calls.held_commands.push(caller, HeldCommand { command, term });
     }
 
     /// Proposes the held commands, in order, if nothing prevents that any more. A command whose term has ended is
     /// passed on in any case, and is refused there.
-    pub(in crate::engine) fn release_first_commands(&mut self) {
-        if self.calls.first_commands.is_empty() {
+    pub(in crate::engine) fn release_held_commands(&mut self) {
+        if self.calls.held_commands.is_empty() {
             return;
         }
-        let must_wait = self.first_command.own == MachineStage::Undecided || self.first_command_obstacle().is_some();
+        let must_wait = self.first_command.own == MachineStage::Undecided
+            || self.first_command_obstacle().is_some()
+            || self.quarantine().is_some();
         let has_term_ended =
             |proposals: &super::Proposals, held: &HeldCommand| held.term.is_some() && !proposals.is_own_term(held.term);
-        if must_wait && !self.calls.first_commands.iter().any(|held| has_term_ended(&self.calls.proposals, held)) {
+        if must_wait && !self.calls.held_commands.iter().any(|held| has_term_ended(&self.calls.proposals, held)) {
             return;
         }
-        for (caller, held) in self.calls.first_commands.take_all() {
+        for (caller, held) in self.calls.held_commands.take_all() {
             if must_wait && !has_term_ended(&self.calls.proposals, &held) {
-                self.calls.first_commands.push(caller, held);
+                self.calls.held_commands.push(caller, held);
             } else {
                 self.propose_now(caller, held.command, held.term);
             }

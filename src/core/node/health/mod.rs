@@ -10,6 +10,7 @@
 //! | `disk_watchdog` | detects a disk that hangs |
 //! | `partial_partitions` | detects voters that run, but cannot reach each other |
 //! | `impairments` | combines these into which members can keep the cluster available |
+//! | `divergence` | keeps calls, leadership and backups away from a replica that has diverged |
 //! | `log_retention` | how far back the members' logs reach |
 //! | `diagnostics` | texts for errors and logs: who leads, and why there is no connection, leader or cluster yet |
 
@@ -17,6 +18,7 @@ pub(super) mod app_heartbeat_watchdog;
 pub mod app_progress_watchdog;
 mod diagnostics;
 pub(super) mod disk_watchdog;
+mod divergence;
 pub mod impairments;
 pub(super) mod log_retention;
 mod partial_partitions;

@@ -56,11 +56,18 @@ pub struct Downloaded {
 
 impl ToolCall {
     /// Downloads a backup to `file`, which is complete and durable when this returns. The call's timeout applies
-    /// separately to the request for each snapshot and for each piece.
+    /// separately to the request for each snapshot and for each piece. If the node's state `is_disputed`, because the
+    /// replicas differ, the previous backup at `file` is kept.
     ///
     /// # Errors
     /// The node sent no backup, a group cannot be saved, or the file cannot be written.
-    pub fn download(&self, file: &Path, scope: Scope, is_cancelled: &AtomicBool) -> Result<Downloaded, DownloadError> {
+    pub fn download(
+        &self,
+        file: &Path,
+        scope: Scope,
+        is_disputed: bool,
+        is_cancelled: &AtomicBool,
+    ) -> Result<Downloaded, DownloadError> {
         // Checked first, so that no node takes a snapshot that cannot be saved.
         check_backup_path(file)?;
         let mut connection = self.connect(is_cancelled)?;
@@ -91,7 +98,7 @@ impl ToolCall {
         let (groups, missing) = downloads.finish()?;
         let name_of = |id| table.get(id).map(|group| (group.kind.clone(), group.name.clone()));
         let groups_without_replica = missing.without_replica.iter().filter_map(|id| name_of(*id)).collect();
-        let (written, kept) = backup.finish_keeping_previous(missing)?;
+        let (written, kept) = backup.finish_keeping_previous(missing, is_disputed)?;
         Ok(Downloaded { index: name.index, written, groups, groups_without_replica, kept })
     }
 

@@ -1,6 +1,6 @@
 //! Lets Python check a replay (rule E2), and stores an operator's orders for one. `_restart_replay_check.py` has the digests,
 //! and decides when they are stored. Also passes the events of a run to `_apply_failures.py`, which remembers where
-//! `apply` has raised, and to the consistency checks of a database.
+//! `apply` has raised, to the comparison of the replicas, and to the consistency checks of a database.
 //!
 //! A *check* is a stored set of digests of the state at one index. After a restart, the replay must reach the same
 //! state there before the node shows it.
@@ -31,6 +31,8 @@ const DIGESTED_ITEMS_MAX: usize = 8;
 pub struct Replay {
     /// The `ReplayCheck`; `None` if the application has none.
     check: Option<Py<PyAny>>,
+    /// The `StateComparison`.
+    comparison: Option<Py<PyAny>>,
     /// The `ApplyFailures`; `None` unless the application has a state machine of its own.
     raised: Option<Py<PyAny>>,
     /// The `RowChecks`; `None` unless the state machine has a database.
@@ -47,8 +49,13 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub(super) fn new(check: Option<Py<PyAny>>, raised: Option<Py<PyAny>>, row_checks: Option<Py<PyAny>>) -> Self {
-        Self { check, raised, row_checks, ..Self::default() }
+    pub(super) fn new(
+        check: Option<Py<PyAny>>,
+        comparison: Option<Py<PyAny>>,
+        raised: Option<Py<PyAny>>,
+        row_checks: Option<Py<PyAny>>,
+    ) -> Self {
+        Self { check, comparison, raised, row_checks, ..Self::default() }
     }
 
     /// Whether the state must not be shown yet.
@@ -81,6 +88,7 @@ impl Replay {
         // A node that takes another's state gets no entry before it, so any index makes it wait for that.
         let index = if source == 0 { index } else { index.max(1) };
         self.pending.store(if self.check.is_some() { index } else { 0 }, Relaxed);
+        call(py, &self.comparison, "begin", (&memos,))?;
         call(py, &self.raised, "begin", (&memos, snapshot, source))?;
         call(py, &self.row_checks, "begin", (&memos,))?;
         call(py, &self.check, "begin", (index, PyBytes::new(py, &digests), source, is_in_doubt, &memos, snapshot))
@@ -140,6 +148,7 @@ impl Replay {
 
     /// A snapshot is taken at `index`: a replay may begin there.
     pub fn on_capture(&self, py: Python<'_>, index: u64) -> Result<(), ApplyFailed> {
+        call(py, &self.comparison, "on_capture", (index,))?;
         call(py, &self.raised, "on_capture", (index,))?;
         call(py, &self.check, "on_capture", (index, self.results.load(Relaxed))).map(drop)
     }
@@ -152,6 +161,7 @@ impl Replay {
         }
         call(py, &self.raised, "on_restore", (index, source))?;
         call(py, &self.row_checks, "on_restore", ())?;
+        call(py, &self.comparison, "on_restore", (index, source))?;
         let verdict = call(py, &self.check, "on_restore", (index, self.results.load(Relaxed)))?;
         match verdict.and_then(|verdict| verdict.extract::<String>().ok()) {
             Some(message) => Err(ApplyFailed { message, cause: None, stop: None }),
@@ -162,6 +172,7 @@ impl Replay {
     /// For the garbage collector.
     pub fn traverse(&self, visit: &pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(self.check.as_ref())?;
+        visit.call(self.comparison.as_ref())?;
         visit.call(self.row_checks.as_ref())?;
         visit.call(self.raised.as_ref())
     }

@@ -347,6 +347,7 @@ class Kind(Generic[S]):
             self._single_objects.discard(name)
             # The node's status must stop reporting that this replica has diverged from its peers.
             self.node_groups.main_replica.copies.forget_group(f"{self.name}/{name}")
+            self.node_groups.main_replica.quarantine.show_standing(f"{self.name}/{name}", None)
         self._uninitialized_ids.pop(name, None)
         self.failed.pop(name, None)
 

@@ -7,7 +7,10 @@
 | `_idle_comparison_timer` | requests a comparison when the log has gone idle |
 | `_digests` | computes and compares the digests in a report |
 | `_apply_failures` | compares for which entries a state machine's `apply` has raised on each node |
-| `_divergence_readiness` | fails `/readyz` on a node whose `apply` has raised where the majority's has not |
+| `_digest_version` | tells a changed `state_digest` from a changed state |
+| `_agreement` | finds the majority that agrees, from the replicas' announcements |
+| `_quarantine` | takes a replica out of service while it differs from that majority |
+| `_release_repair` | repairs a `Database` that different releases of SQLite have split |
 | `_row_checks` | compares the rows of a database, one range at a time |
 | `_row_scan_schedule` | chooses the next range of rows, and the time for it |
 | `_paced_row_scan` | hashes a range of rows without blocking the event loop |

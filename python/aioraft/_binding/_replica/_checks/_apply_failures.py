@@ -15,8 +15,8 @@ import asyncio
 import contextlib
 import json
 import zlib
-from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
 
 from ...._core import DriverHandle
 from ..._errors import WrongLoopError
@@ -176,6 +176,23 @@ def compare_histories(
     return now
 
 
+def may_have_failed_alone(before: Verdict, verdict: Verdict, ours: History, theirs: History) -> bool:
+    """Whether the peer may have raised for an entry that this node has applied, between two verdicts about it."""
+    if not verdict.differs_through:
+        return False
+    theirs_only = [index for index in theirs.recent if index > verdict.equal_at and index not in ours.recent]
+    if any(map(ours.knows, theirs_only)):
+        return True
+    is_all_listed = max(theirs.recent_since, theirs.gap_end) <= before.compared_at
+    if is_all_listed and all(index <= before.compared_at for index in theirs_only):
+        return False
+    # The lists are too short. The sums still show whether this node's own failures are the whole difference.
+    if (before.our_since, before.their_since) != (verdict.our_since, verdict.their_since):
+        return True
+    ours_only = [it for it in ours.recent if it > before.compared_at and theirs.knows(it) and it not in theirs.recent]
+    return before.offset - verdict.offset != sum_of_digests(ours_only)
+
+
 class PeerComparison(Protocol):
     """What `ApplyFailures` needs of the `StateComparison` of its log."""
 
@@ -200,30 +217,8 @@ class PeerComparison(Protocol):
         """Show in the status that `part` differs on `node`, as of the entry at `index`."""
         ...
 
-
-class FailureObserver(Protocol):
-    """The methods through which `ApplyFailures` notifies the node's `Readiness`, which decides whether
-    `/readyz` fails.
-    """
-
-    def load(self, stored: Mapping[str, Any], start: int) -> None:
-        """Continue from what `save` returned in the previous run. The entries after `start` will be applied again."""
-        ...
-
-    def save(self) -> dict[str, Any]:
-        """Return what the next run needs, for JSON."""
-        ...
-
-    def add(self, index: int, error: BaseException) -> None:
-        """Record that `apply` has raised `error` for the entry at `index`."""
-        ...
-
-    def on_restore(self, still_differing: Container[int]) -> None:
-        """Handle a peer's snapshot, after which only the peers in `still_differing` still differ from this node."""
-        ...
-
-    def on_verdict(self, peer: int, before: Verdict, verdict: Verdict, theirs: History | None) -> bool:
-        """Handle a new verdict about `peer`, and return whether the observer's state has changed and must be stored."""
+    def on_apply_failure(self, error: BaseException) -> None:
+        """Handle an exception that `apply` has raised on this node."""
         ...
 
 
@@ -245,14 +240,14 @@ class ApplyFailures:
         "_timer",
         "_verdicts",
         "history",
-        "readiness",
+        "on_failed_alone",
     )
 
     def __init__(self, comparison: PeerComparison, durable_index: int) -> None:
         """`durable_index` is the position of a state that is durable by itself, and otherwise 0."""
         self.history = History()
-        self.readiness: FailureObserver | None = None
-        """None in a group, whose failures do not affect `/readyz`."""
+        self.on_failed_alone: Callable[[int], None] | None = None
+        """Gets each peer that may have raised for an entry which this node has applied."""
         self._drifted_at = 0
         """The last comparison that has shown further entries for which only one side has raised."""
         self._durable_index = durable_index
@@ -288,8 +283,6 @@ class ApplyFailures:
         self.history = History.from_numbers(memo["history"]).resumed(memo["through"], start)
         self._verdicts = {int(peer): Verdict(*numbers) for peer, numbers in memo["verdicts"].items()}
         self._compared_through = memo["compared"]
-        if self.readiness is not None and "readiness" in memo:  # release 0.3.0 drops this key
-            self.readiness.load(memo["readiness"], start)
         for peer, verdict in self._verdicts.items():
             if (part := verdict.describe()) is not None:
                 self._comparison.show_difference(peer, part, verdict.compared_at)
@@ -303,8 +296,8 @@ class ApplyFailures:
         if self._start is not None and plain_index(index) <= self._start:
             return  # it is in the tail of a restored backup, and so a part of the snapshot
         self.history = self.history.with_raised(plain_index(index))
-        if self.readiness is not None and error is not None:
-            self.readiness.add(plain_index(index), error)
+        if error is not None:
+            self._comparison.on_apply_failure(error)
         self._schedule_comparison()
 
     def on_capture(self, _: int) -> None:
@@ -327,8 +320,6 @@ class ApplyFailures:
         # A node that only catches up from a peer with the same state differs from the others as it did.
         is_same_state = source != 0 and source not in differing
         self._verdicts = {peer: self._verdicts[peer] for peer in differing if is_same_state}
-        if self.readiness is not None:
-            self.readiness.on_restore(self._verdicts)
         self.store()
         if self._comparison.differing_peers():  # the peers show it until they get this node's next report
             self._comparison.request()
@@ -353,13 +344,15 @@ class ApplyFailures:
             verdict = compare_histories(
                 before, index, ours, theirs, has_equal_digest=has_equal_digest, differing=self.differing()
             )
+            if self.on_failed_alone is not None and may_have_failed_alone(before, verdict, ours, theirs):
+                self.on_failed_alone(peer)
         elif has_equal_digest:
             verdict = before._replace(compared_at=index, equal_at=index, differs_after=0, differs_through=0)
         else:
             verdict = before._replace(compared_at=index)
         if verdict.offset != before.offset:
             self._drifted_at = index
-        self._set_verdict(peer, before, verdict, theirs)
+        self._set_verdict(peer, before, verdict)
         return verdict.describe()
 
     def note_equal_state(self, peer: int, index: int) -> None:
@@ -369,16 +362,13 @@ class ApplyFailures:
         """
         before = self._verdicts.get(peer, Verdict())
         if before.differs_through and max(before.differs_through, self._drifted_at) <= index:
-            self._set_verdict(peer, before, before._replace(equal_at=index, differs_after=0, differs_through=0), None)
+            self._set_verdict(peer, before, before._replace(equal_at=index, differs_after=0, differs_through=0))
             asyncio.get_running_loop().call_soon(self._comparison.request)  # which updates the status
 
-    def _set_verdict(self, peer: int, before: Verdict, verdict: Verdict, theirs: History | None) -> None:
-        """Replace the verdict about `peer`, notify `readiness`, and store the memo if either has changed in
-        substance.
-        """
+    def _set_verdict(self, peer: int, before: Verdict, verdict: Verdict) -> None:
+        """Replace the verdict about `peer`, and store the memo if it has changed in substance."""
         self._verdicts[peer] = verdict
-        affects_readiness = self.readiness is not None and self.readiness.on_verdict(peer, before, verdict, theirs)
-        if affects_readiness or verdict.describe() != before.describe():
+        if verdict.describe() != before.describe():
             self.store()
 
     def is_compared(self, index: int) -> bool:
@@ -387,7 +377,7 @@ class ApplyFailures:
         return all(self._verdicts.get(peer, Verdict()).compared_at >= index for peer in connected)
 
     def store(self) -> None:
-        """Write the history, the verdicts and the state of `readiness` into the memo, for the next run."""
+        """Write the history and the verdicts into the memo, for the next run."""
         if self._driver is None or self._start is None:
             return
         memo: dict[str, object] = {
@@ -396,8 +386,6 @@ class ApplyFailures:
             "verdicts": self._verdicts,
             "compared": self._compared_through,
         }
-        if self.readiness is not None:
-            memo["readiness"] = self.readiness.save()
         self._driver.store_memo(_MEMO, json.dumps(memo, separators=(",", ":")).encode())
 
     def _schedule_comparison(self) -> None:

@@ -15,7 +15,7 @@ import contextlib
 import dataclasses
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from ...._core import DriverHandle
@@ -65,6 +65,8 @@ class RowChecks:
     ) -> None:
         self.scan = PacedScan(scanner, self._end_scan)
         self.schedule = PassSchedule(runtime.monotonic())
+        self.on_equal_state: Callable[[int, int], None] = lambda _peer, _index: None
+        """Gets a peer whose rows were all equal in a pass, and the index at which that pass began."""
         self._comparison = comparison
         self._raised = raised
         self._scanner = scanner
@@ -262,6 +264,7 @@ class RowChecks:
             # what `apply` has raised has then left no trace.
             if (equal_at := self._differences.compare(peer, answered.own, theirs)) is not None:
                 self._raised.note_equal_state(peer, equal_at)
+                self.on_equal_state(peer, equal_at)
         peers = self._comparison.peers()
         self._differences.keep_members(peers)
         self._publish()

@@ -8,7 +8,7 @@ The nodes send each other three kinds of entries, all encoded as a `DigestReport
 
 - A *report* has a node's digests at some index, by the name of each *part* of the state.
 - A *request* is a report for index 0. It makes all nodes report, as when a period begins without a command.
-- An *announcement* has other data, for the row checks of a database or for `/readyz`.
+- An *announcement* has other data, for the row checks of a database or for the `Quarantine`.
 
 The *driver* is the Rust side of the replica.
 """
@@ -34,7 +34,8 @@ from ..._wire._digest_reports import ANNOUNCEMENT, DigestReport
 from ..._wire._entries import NOTE, plain_index
 from ..._wire._status import describe_missing_report
 from ._apply_failures import ApplyFailures, History
-from ._digests import DIFFERING_PART, RAISED_PART, Digests, differs, has_equal_digest, history_in
+from ._digest_version import VERSION_PART, DigestVersion, is_same_function
+from ._digests import RAISED_PART, RESULT_PART, STATE_DIGEST_PART, Digests, differs, has_equal_digest, history_in
 from ._idle_comparison_timer import IdleCheck
 from ._post_migration_check import PostMigrationCheck
 
@@ -61,6 +62,8 @@ _REPAIR_TIMEOUT_S: Final = 300.0
 _MIGRATION_PART: Final = "migrations"
 """The part of a report that has `StateComparison.migrated`. Its digest is always 0, so it never differs."""
 
+_MEMO: Final = "differences"
+
 _OVERDUE_S: Final = 2.0
 """How long after the end of a period its comparison counts as missing."""
 
@@ -76,6 +79,30 @@ class RowObserver(Protocol):
 
     def handle_history(self, peer: int, history: History) -> None:
         """Handle the history in a peer's report, which names the last snapshot that it has received."""
+        ...
+
+
+class DifferenceObserver(Protocol):
+    """The methods through which `StateComparison` notifies the replica's `Quarantine`."""
+
+    def begin(self, memos: Mapping[str, bytes]) -> None:
+        """At startup: load what the previous run has stored."""
+        ...
+
+    def announced_parts(self) -> dict[str, Sequence[int]]:
+        """Return what this node adds to each of its reports and announcements."""
+        ...
+
+    def receive(self, node: int, parts: Mapping[str, Sequence[Any]]) -> None:
+        """Handle a report or an announcement of `node`."""
+        ...
+
+    def on_apply_failure(self, error: BaseException) -> None:
+        """Handle an exception that `apply` has raised on this node."""
+        ...
+
+    def review_soon(self) -> None:
+        """Handle a change in how this replica differs from its peers."""
         ...
 
 
@@ -116,8 +143,9 @@ class StateComparison:
         """Records the entries for which `apply` has raised. Set if the application has a state machine."""
         self.rows: RowObserver | None = None
         """Compares the rows of the state machine's database, if it has one."""
-        self.on_report: Callable[[int, DigestReport], None] | None = None
-        """Set if the node has a `Readiness`. It gets each report and announcement, with its sender."""
+        self.observer: DifferenceObserver | None = None
+        self.digest_version: DigestVersion | None = None
+        """Set if the state machine has `state_digest`."""
         self._is_requested = False
         """Whether this node has requested a comparison, and no peer's report has arrived since."""
         self._election: asyncio.Future[None] | None = None
@@ -134,6 +162,14 @@ class StateComparison:
         self._pending_report: asyncio.Future[object] | None = None
         self._differences: dict[int, str] = {}
         """For each diverged peer, the sentence that the status shows."""
+        self._proven: dict[int, tuple[str, int]] = {}
+        """The peers whose digests have proven a different state, each with the part and the index that first did."""
+        self._replaced_at = 0
+        """The plain index of the last snapshot with which a diverged peer has replaced this state."""
+        self._compared_at: dict[int, int] = {}
+        """For each peer, the index of the last digests that were compared with its report."""
+        self._requested_after = 0
+        """The applied index at the last `request_once`."""
         self._table_differences: dict[int, str] = {}
         """The same for the tables in which `rows` has found differences. Equal digests do not end these."""
         self._group: str | None = None
@@ -147,6 +183,56 @@ class StateComparison:
         self._driver, self._loop = driver, asyncio.get_running_loop()
         for node in self.differing_peers():
             self._update_status(node)
+
+    # What the driver calls (`replay_check.rs`), with plain indexes
+
+    def begin(self, memos: Mapping[str, bytes]) -> None:
+        """At startup: show the differences that the previous run has proven. `memos` are what that run has stored."""
+        for peer, (part, index) in json.loads(memos.get(_MEMO, b"{}")).items():
+            self._proven[int(peer)] = part, index
+            self.show_difference(int(peer), part, index)
+        if self.digest_version is not None:
+            self.digest_version.begin(memos)
+        if self.observer is not None:
+            self.observer.begin(memos)
+
+    def on_capture(self, index: int) -> None:
+        """Called when a snapshot is taken at `index`."""
+        if self.digest_version is not None:
+            self._find_first_version(self.digest_version)
+            self.digest_version.on_capture(index)
+
+    def on_restore(self, index: int, source: int) -> None:
+        """Called after the snapshot at `index` was restored. `source` is the peer that has sent it, or 0."""
+        if source == 0 and self.digest_version is not None:
+            self.digest_version.on_own_restore(index)
+        if source in self._differences:
+            self._replaced_at = index
+            self._set_proven({})
+            asyncio.get_running_loop().call_soon(self.request)
+        if self._differences and self.observer is not None:
+            self.observer.review_soon()
+
+    def _find_first_version(self, digest_version: DigestVersion) -> None:
+        """Give `state_digest` its first version, if this is the first run of an initial member."""
+        driver = (self._main_comparison or self)._driver
+        if driver is not None and self.node in driver.initial_members and driver.status()["boot"] == 1:
+            digest_version.begin_with_cluster()
+
+    # The differences
+
+    def proven_peers(self) -> set[int]:
+        """Return the peers whose state is proven to differ.
+
+        A different result of `apply` is no proof, because it may contain the time or a node's ID. Neither is a digest
+        that another `state_digest` may have computed, or that a migration has changed.
+        """
+        of_failures = () if self.raised is None else self.raised.differing()
+        return {*self._proven, *self._table_differences, *of_failures}
+
+    def describe(self, peer: int) -> str | None:
+        """Return how this replica differs from that of `peer`; None if it is not known to."""
+        return "; ".join(filter(None, [self._differences.get(peer), self._table_differences.get(peer)])) or None
 
     def differing_peers(self) -> list[int]:
         """Return the IDs of the peers from which this replica is known to have diverged."""
@@ -171,6 +257,11 @@ class StateComparison:
         """Record that the state machine's `apply` has raised for this entry, which the next report then includes."""
         if self.raised is not None:
             self.raised.add(entry.index, error)
+
+    def on_apply_failure(self, error: BaseException) -> None:
+        """Pass on an exception that `ApplyFailures` has recorded."""
+        if self.observer is not None:
+            self.observer.on_apply_failure(error)
 
     def begin_group(self, group: str, main_comparison: StateComparison) -> None:
         """Make this the comparison of `group`, "kind/name". `main_comparison` is that of the same node's main log."""
@@ -207,7 +298,7 @@ class StateComparison:
 
         A group passes its text to the comparison of the main log, which shows one difference and counts the others.
         """
-        difference = "; ".join(filter(None, [self._differences.get(node), self._table_differences.get(node)])) or None
+        difference = self.describe(node)
         if difference is None and self._migration_check is not None and node in self._migration_check.shown:
             difference = describe_missing_report(node, self._group)
         if self._main_comparison is not None and self._group is not None:
@@ -254,9 +345,37 @@ class StateComparison:
             self._migration_check.add([self.node, *peers])
         self.background_proposals.add(functools.partial(self._propose_request, self._driver))
 
-    def request_once(self) -> None:
-        """Propose one request for a comparison, if there is a leader now. Unlike `request`, this never retries."""
-        _ = self._try_to_propose(0, {})
+    def request_once(self) -> asyncio.Future[Any] | None:
+        """Propose one request for a comparison, and return its future; None if there is no leader now.
+
+        Unlike `request`, this never retries.
+        """
+        if self._driver is not None:
+            self._requested_after = self._driver.applied
+        return self._try_to_propose(0, {})
+
+    def has_uncompared_commands(self) -> bool:
+        """Whether this run has applied commands, or has begun with an exception that no peer has compared."""
+        recent = () if self.raised is None else self.raised.history.recent
+        return self.due_ns != 0 or (self.raised is not None and any(not self.raised.is_compared(it) for it in recent))
+
+    def awaited_peers(self) -> set[int]:
+        """Return the peers that have yet to answer the last `request_once`."""
+        after = self._requested_after
+        return {peer for peer in self.peers() if after and self._compared_at.get(peer, 0) <= after}
+
+    async def compare_with(self, peer: int, seconds: float) -> None:
+        """Compare the state with that of `peer`, as of an entry after all that this node has proposed so far.
+
+        Raises `TimeoutError` after `seconds`, and the errors of a proposal.
+        """
+        if (driver := self._driver) is None:
+            raise TimeoutError
+        async with asyncio.timeout(seconds):
+            await self._propose(driver, 0, {})
+            index = max(self._digests_by_index, default=0)
+            while self._compared_at.get(peer, 0) < index:
+                await driver.wait_applied(driver.applied)
 
     def announce(self, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any] | None:
         """Send `parts` to all nodes. Return None if this node has no leader, or has ended."""
@@ -353,6 +472,9 @@ class StateComparison:
         if self.raised is not None:
             # The two zeros stand in for the digests of type and content, so the history never differs as a digest.
             digests = {**digests, RAISED_PART: (0, 0, *self.raised.history.as_numbers())}
+        if self.digest_version is not None and STATE_DIGEST_PART in digests:
+            self._find_first_version(self.digest_version)
+            digests = {**digests, VERSION_PART: self.digest_version.as_part()}
         self._digests_by_index[index] = digests
         if len(self._digests_by_index) > _DIGEST_HISTORY_MAX:
             self._digests_by_index.popitem(last=False)
@@ -384,11 +506,11 @@ class StateComparison:
     def _propose(self, driver: DriverHandle, index: int, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any]:
         """Propose an entry with `parts`, and return its future, whose failure may be ignored.
 
-        `index` is that of the digests for a report, 0 for a request, or `ANNOUNCEMENT`. If the node has a `Readiness`,
-        reports and announcements also list the peers from which it differs.
+        `index` is that of the digests for a report, 0 for a request, or `ANNOUNCEMENT`. Reports and announcements
+        also list the peers from which this node differs.
         """
-        if self.on_report is not None and index != 0:
-            parts = {**parts, DIFFERING_PART: self.differing_peers()}
+        if self.observer is not None and index != 0:
+            parts = {**parts, **self.observer.announced_parts()}
         report = json.dumps(DigestReport(index, parts), separators=(",", ":")).encode()
         # An entry of the kind `NOTE` reaches every replica, and is not passed to the application.
         proposed = driver.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
@@ -400,19 +522,23 @@ class StateComparison:
 
         A report is compared with this node's digests for the same index. A request is answered with `digests()`.
         """
-        index, theirs = decoded = DigestReport(*json.loads(report))
+        index, theirs = DigestReport(*json.loads(report))
         if index == 0:
             if self._idle_check is not None and entry.timestamp_ns >= self.due_ns:  # the next command reaches `compare`
                 self._idle_check.cancel()
             return self._compare_at(entry, digests)
-        if self.on_report is not None:
-            self.on_report(node, decoded)
+        if self.observer is not None:
+            self.observer.receive(node, theirs)
         if self.rows is not None and index == ANNOUNCEMENT:
             self.rows.receive(plain_index(entry.index), node, theirs)
         ours = self._digests_by_index.get(index)
         if ours is None:
             return
         was_in_doubt = self.is_in_doubt
+        if self.digest_version is not None and VERSION_PART in theirs and has_equal_digest(ours, theirs):
+            # This node's own report counts only if an earlier run has sent it, with a version that this one lacks.
+            if node != self.node or theirs[VERSION_PART] != [*ours[VERSION_PART]]:
+                self.digest_version.on_equal_digests(plain_index(index), ours[VERSION_PART], theirs[VERSION_PART])
         if node != self.node:
             self._is_requested = False
             self._compare_reports(node, index, ours, theirs)
@@ -437,6 +563,8 @@ class StateComparison:
                     self._loop.call_soon(self._adopt_state, node, their_index)
             case _:
                 self._stop_waiting_for(node)
+        self._compared_at[node] = index
+        self._update_proof(node, index, ours, theirs)
         # An entry that only one node has applied is the cause of whatever else differs.
         described = self._compare_raised(node, index, ours, theirs)
         if described is None and part is not None:
@@ -446,12 +574,41 @@ class StateComparison:
         elif self._differences.pop(node, None) is not None:
             self._end_difference(node, index=index)
 
+    def _update_proof(self, node: int, index: int, ours: Digests, theirs: Mapping[str, Any]) -> None:
+        """Record whether the digests at `index` prove that the state of `node` differs. A proof lasts until they are
+        equal.
+        """
+        parts = [part for part, digest in sorted(ours.items()) if differs(digest, theirs.get(part))]
+        has_other_result = RESULT_PART in parts
+        if has_other_result:
+            parts.remove(RESULT_PART)
+        if not parts:
+            self._set_proven({peer: proof for peer, proof in self._proven.items() if peer != node})
+            return
+        if STATE_DIGEST_PART in parts and not (has_other_result or is_same_function(ours, theirs)):
+            parts.remove(STATE_DIGEST_PART)
+        # Replicas that have migrated at different indexes converge by themselves (`_adopt_state`).
+        is_migrating = theirs.get(_MIGRATION_PART, []) != [*ours.get(_MIGRATION_PART, ())]
+        if parts and not is_migrating and plain_index(index) > self._replaced_at:
+            self._set_proven({node: (parts[0], index)} | self._proven)
+
+    def _set_proven(self, proven: dict[int, tuple[str, int]]) -> None:
+        """Replace the proven differences, and store them for the next run."""
+        if proven != self._proven:
+            self._proven = proven
+            if self._driver is not None:
+                self._driver.store_memo(_MEMO, json.dumps(proven).encode())
+            if self.observer is not None:
+                self.observer.review_soon()
+
     def _end_difference(self, node: int, **fields: int) -> None:
         """Update the status after a difference from `node` has ended, and log it if it was the last.
 
         `fields` go into that record.
         """
         self._update_status(node)
+        if self.observer is not None:
+            self.observer.review_soon()
         if node not in self.differing_peers():
             _log.warning(
                 "the replicas of node %d and node %d are equal again%s",
@@ -495,8 +652,8 @@ class StateComparison:
             _log.error(
                 "the replicas have diverged: %s is not the same on node %d and node %d, as of entry %d; do all nodes "
                 "run the same program, does applying an entry depend only on the log and the state, and does a "
-                "snapshot hold the whole state? Once they do, `aioraft repair --from NODE` resynchronizes the "
-                "replicas",
+                "snapshot hold the whole state? `aioraft status` shows which replicas agree, and how to repair the "
+                "others",
                 part,
                 self.node,
                 node,
@@ -505,6 +662,8 @@ class StateComparison:
             )
         differences[node] = f"{part} differs on node {node}, as of entry {index}"
         self._update_status(node)
+        if self.observer is not None:
+            self.observer.review_soon()
 
     def _adopt_state(self, node: int, index: int) -> None:
         """Start a repair from `node`, which has run the migrations later than this node, after the entry at `index`.

@@ -67,6 +67,7 @@ impl AppChannelService<'_> {
             pending_proposals: status.pending_proposals,
             peers: status.peers.into_iter().map(listed_peer).collect(),
             difference: status.difference,
+            standing: self.app_channels.reported.standing.clone(),
             failed_jobs: status.failed_jobs,
             unswitched_logs: self.app_channels.reported.unswitched_logs,
             memory: status.memory,

@@ -182,6 +182,11 @@ impl AppChannelService<'_> {
                     };
                     self.app_channels.reported.is_stale = true;
                 }
+                Request::ReportStanding { standing, summary } => {
+                    self.app_channels.reported.standing = standing;
+                    self.app_channels.reported.divergence_summary = summary;
+                    self.app_channels.reported.is_stale = true;
+                }
                 Request::ReportUnswitched { logs } => self.app_channels.reported.unswitched_logs = logs,
                 Request::ReportMemory { memory, trouble } => {
                     self.network.report_memory(*memory);

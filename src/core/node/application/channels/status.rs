@@ -39,6 +39,9 @@ pub(super) struct StatusState {
     pub leader: LeaderWatch,
     /// Peers whose replicated state differs from this node's, with a description.
     pub differences: BTreeMap<NodeId, String>,
+    /// See [`Request::ReportStanding`](crate::app_channel::Request::ReportStanding).
+    pub standing: Option<String>,
+    pub divergence_summary: Option<String>,
     /// See [`Request::ReportUnswitched`](crate::app_channel::Request::ReportUnswitched).
     pub unswitched_logs: u64,
     /// Which voters are short of memory, as the application has reported it.
@@ -309,7 +312,10 @@ impl AppChannelService<'_> {
         status.measured = self.app_channels.reported.measured;
         let differences = status.peers.iter().filter_map(|peer| self.app_channels.reported.differences.get(&peer.id));
         // A member that runs from two copies of its data directory counts as a difference: the logs may have diverged.
-        let differences = self.node.describe_clones().chain(differences.cloned()).collect::<Vec<_>>();
+        let mut differences = self.node.describe_clones().chain(differences.cloned()).collect::<Vec<_>>();
+        if !differences.is_empty() {
+            differences.extend(self.app_channels.reported.divergence_summary.clone());
+        }
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
         // Only the node's own status counts groups. That of a group would be outdated while the group hibernates.
         if status.groups.is_some() {

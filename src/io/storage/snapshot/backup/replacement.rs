@@ -30,6 +30,9 @@ pub enum KeepReason {
     /// The new backup lacks a group that still exists.
     #[error("has a group that the new one lacks")]
     MissingGroup,
+    /// The new backup is of a replica that no majority agrees with.
+    #[error("may be from before the replicas diverged")]
+    Diverged,
     /// It is damaged, or a newer release has written it.
     #[error("cannot be read by this release")]
     Unreadable,
@@ -46,7 +49,7 @@ pub struct KeptBackup {
 
 /// Returns why the file at `path` must not be replaced by the complete backup `new`; `None` if it may be, or if there
 /// is none. Only the heads of the snapshots are read.
-pub(super) fn reason_to_keep(path: &Path, new: Arc<dyn Blob>) -> Option<KeepReason> {
+pub(super) fn reason_to_keep(path: &Path, new: Arc<dyn Blob>, is_disputed: bool) -> Option<KeepReason> {
     let previous = match std::fs::File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
@@ -55,6 +58,9 @@ pub(super) fn reason_to_keep(path: &Path, new: Arc<dyn Blob>) -> Option<KeepReas
     // Scripts create an empty file first, to choose its name or its permissions.
     if Blob::len(&previous).is_ok_and(|bytes| bytes == 0) {
         return None;
+    }
+    if is_disputed {
+        return Some(KeepReason::Diverged);
     }
     match (Summary::read(path, Arc::new(previous)), Summary::read(path, new)) {
         (Some(previous), Some(new)) => previous.reason_to_keep(&new),

@@ -110,18 +110,19 @@ impl BackupWriter {
     }
 
     /// As [`Self::finish`], but a previous backup at the path gets another name, unless this one is a later state of
-    /// the same history.
+    /// the same history. It also does if this one `is_disputed`: it is of a replica that may have diverged.
     ///
     /// # Errors
     /// The file cannot be written, or the previous backup cannot be kept. That one is not replaced then.
     pub fn finish_keeping_previous(
         self,
         missing: MissingGroups,
+        is_disputed: bool,
     ) -> Result<(BackupSummary, Option<KeptBackup>), BackupError> {
         let written = self.complete(missing)?;
         let previous = self.place.final_path();
         let mut kept = None;
-        if let Some(reason) = reason_to_keep(previous, self.part.clone()) {
+        if let Some(reason) = reason_to_keep(previous, self.part.clone(), is_disputed) {
             let path = self.place.keep_previous().map_err(|error| file_error::io(previous, "keep", error))?;
             kept = Some(KeptBackup { path, reason });
         }

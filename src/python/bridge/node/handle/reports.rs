@@ -18,6 +18,27 @@ impl DriverHandle {
         Ok(())
     }
 
+    /// Report that this replica differs from the voters in `majority`, which agree; or with an empty list that it does
+    /// not. Backups then avoid it. With `quarantine`, it also serves no clients and does not lead, and its commands wait.
+    #[pyo3(signature = (majority: "list[int]", quarantine: "str | None"))]
+    fn set_divergence(&self, py: Python<'_>, majority: Vec<u64>, quarantine: Option<String>) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportDivergence { majority, quarantine });
+        }
+        Ok(())
+    }
+
+    /// Report in `aioraft status` where this node stands while replicas differ. `summary` ends `Status.difference`.
+    #[pyo3(signature = (standing: "str | None", summary: "str | None"))]
+    fn set_standing(&self, py: Python<'_>, standing: Option<String>, summary: Option<String>) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::ReportStanding { standing, summary });
+        }
+        Ok(())
+    }
+
     /// Report in `aioraft status` how many logs of this node wait for `aioraft switch`.
     ///
     /// Such a log keeps its ready-made objects in an older storage format, until an operator converts them with that
