@@ -33,14 +33,14 @@ _HOLDERS_MAX: Final = 100
 def report(node: Calls[Any]) -> dict[str, Any]:
     """Return the figures of `Status`, and what `aioraft status` adds to them. Never waits; raises `NodeClosedError`."""
     status = node.status()
-    obstacle = node._core.obstacle if status.role == "client" else None
-    if obstacle is not None:  # the figures are from the node that served this client before
+    why_unserved = _why_unserved(node, status)
+    if why_unserved is not None:  # the figures are from the node that served this client before
         peers = tuple(dataclasses.replace(peer, connected=False) for peer in status.peers)
         status = dataclasses.replace(status, leader=None, peers=peers)
     troubles = describe_disconnected_peers(status)
     # Only the most urgent trouble is reported, after that of the groups: it is often the cause of theirs.
     trouble = (
-        (obstacle and f"no node serves this client: {obstacle}")
+        why_unserved
         or _why_unavailable(status)
         or ("hung disk" in impairments_of(status).values() and status.voters_trouble)
         or _describe_stalls(status)
@@ -133,7 +133,8 @@ async def why_not_ready(node: Calls[Any]) -> str | None:
 
 
 async def _why_not_caught_up(node: Calls[Any]) -> str | None:
-    if (reason := _why_unavailable(node.status())) is not None:
+    status = node.status()
+    if (reason := _why_unserved(node, status) or _why_unavailable(status)) is not None:
         return reason
     try:
         await node._on_own_loop(lambda: node.ready(timeout=_READY_TIMEOUT_S))
@@ -172,6 +173,12 @@ async def _why_diverged(node: Calls[Any]) -> str | None:
             return reason
         await asyncio.sleep(_POLL_S)
     return "the node is comparing its replica with the others"
+
+
+def _why_unserved(node: Calls[Any], status: Status) -> str | None:
+    """Return why a client or a worker has no host, such as that its own node has diverged; otherwise None."""
+    obstacle = node._core.obstacle if status.role == "client" else None
+    return obstacle and f"no node serves this client: {obstacle}"
 
 
 def _why_unavailable(status: Status) -> str | None:

@@ -51,7 +51,7 @@ async def compare(cluster):
     """Return once all nodes have compared their states, and show the result."""
     for _ in range(3):
         await asyncio.sleep(PERIOD_S)
-        await cluster.nodes[0].propose(b"0")
+        await cluster.nodes[1].propose(b"0")
     await cluster.wait_agreement()
 
 
@@ -68,7 +68,7 @@ async def test_a_command_that_only_one_build_applies_is_reported_also_if_none_fo
         assert "node 3" not in two.status().difference
         await compare(cluster)  # the nodes go on, and equal results do not hide it
         assert all(differences(cluster))
-    assert [it.levelno for it in caplog.records if it.name == "aioraft.copies"] == [logging.ERROR] * 4
+    assert [it.levelno for it in caplog.records if it.name == "aioraft.copies"] == [logging.ERROR] * 5  # and the quarantine
 
 
 @pytest.mark.slow
