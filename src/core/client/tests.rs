@@ -6,10 +6,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::failover::CATCH_UP;
 use super::{Client, ClientSettings, Connection, DialError, LinkEvent, LinkId, ReachedNode};
 use crate::app_channel::{FailoverTargets, Proposal, Request, Status};
 use crate::engine::{NodeId, Now};
-use crate::messages::client::{ClientRequest, Reply, read_requests};
+use crate::messages::client::{ClientRead, ClientRequest, Reply, read_requests};
 use crate::messages::{Address, Hello};
 use crate::node::ClockReading;
 use crate::state::command::{Command, CommandKind};
@@ -39,6 +40,12 @@ impl NodeEnd {
             ClientRequest::Open { session, .. } => Some(session),
             _ => None,
         })
+    }
+
+    fn count_queries(&self) -> usize {
+        let is_query =
+            |request: &ClientRequest<'_>| matches!(request, ClientRequest::Ask { ask: ClientRead::Query { .. }, .. });
+        read_requests(&self.requests.borrow()).map(Result::unwrap).filter(is_query).count()
     }
 
     fn count_commands(&self) -> usize {
@@ -203,4 +210,18 @@ fn m11_the_client_of_a_group_uses_only_the_cluster_of_its_home_from_its_start() 
     client.learn_addresses(|| &home);
     assert_eq!(session_requested_from(&mut client, &node_of_cluster(200, 0)), None);
     assert_eq!(session_requested_from(&mut client, &node_of_cluster(100, 0)), Some(0));
+}
+
+#[test]
+fn w2_a_stale_query_waits_until_the_next_host_has_all_that_the_last_one_has_answered() {
+    let (mut client, follower, leader) = client_that_moves_to_the_leader();
+    follower.reply(&mut client, LinkId::Host, &[Reply::Applied(9)]);
+    leader.reply(&mut client, LinkId::NextHost, &[opened(7)]);
+    let kind = CommandKind::Application;
+    let query = Request::Query { token: 1, kind, is_stale: true, payload: Vec::new(), deadline_ns: None };
+    let _ = client.round(NOW, [], [query], 0);
+    assert_eq!(leader.count_queries(), 0);
+    leader.reply(&mut client, LinkId::Host, &[Reply::Answered { call: CATCH_UP, index: 9, answer: &[] }]);
+    let _ = client.round(NOW, [], [], 0);
+    assert_eq!(leader.count_queries(), 1);
 }
