@@ -108,6 +108,8 @@ async def the_watched_queries(stock: Stock, blocking: BlockingStock) -> None:
     assert_type(await wait_until(stock.count, "bolt", timeout=5), int)
     assert_type(next(aioraft.sync.watch_query(blocking.count, "bolt")), int | None)
     assert_type(aioraft.sync.wait_until(blocking.count, "bolt", timeout=5), int)
+    assert_type(await wait_until(stock.count, "bolt", stale=True), int)
+    assert_type(aioraft.sync.wait_until(blocking.count, "bolt", stale=True), int)
     watch_query(stock.count, 5)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
 
 

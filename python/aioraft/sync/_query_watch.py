@@ -26,6 +26,8 @@ def wait_until(query: BlockingQueryCall[P, R | None], /, *args: P.args, **kwargs
 def wait_until(
     query: BlockingQueryCall[..., R | None], /, *args: Any, timeout: Duration | None, **kwargs: Any
 ) -> R: ...
+@overload
+def wait_until(query: BlockingQueryCall[..., R | None], /, *args: Any, stale: bool, **kwargs: Any) -> R: ...
 def wait_until(query: Any, /, *args: Any, timeout: Any = WAIT_S, **kwargs: Any) -> Any:
     """Like `aioraft.objects.wait_until`, for a query of a blocking object. `timeout` is 10 seconds by default."""
     return _call(objects.wait_until, query, args, {**kwargs, "timeout": timeout})

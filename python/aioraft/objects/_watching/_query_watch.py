@@ -10,6 +10,8 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from ..._binding._config import DEFAULT_TIMEOUT, Duration, check_timeout
 from ..._binding._errors import NodeClosedError, ReadTimeoutError, safe_repr
+from ..._binding._log._route import Route
+from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._failure_backoff import with_failure_backoff
 from ..._binding._runtime._transaction_context import DIRECT_CALLS
 from ..._binding._wire._outcomes import digest_of
@@ -41,19 +43,25 @@ def watch_query(query: QueryCall[P, R], /, *args: P.args, **kwargs: P.kwargs) ->
 async def wait_until(query: QueryCall[P, R | None], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 @overload
 async def wait_until(query: QueryCall[..., R | None], /, *args: Any, timeout: Duration | None, **kwargs: Any) -> R: ...
-async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: Any) -> Any:
+@overload
+async def wait_until(query: QueryCall[..., R | None], /, *args: Any, stale: bool, **kwargs: Any) -> R: ...
+async def wait_until(query: Any, /, *args: Any, timeout: Any = None, stale: Any = False, **kwargs: Any) -> Any:
     """Wait until a query with these arguments returns a true value, such as a non-empty list, and return it.
 
     ```python
     messages = await wait_until(room.after, last_number, timeout=20)
     ```
 
-    The query runs as for `watch_query`, so a value that is true only briefly may be missed. `timeout`: seconds; None
-    waits indefinitely. Raises `ReadTimeoutError`, `NodeClosedError`, and any exception from the query. May be
-    cancelled.
+    The wait starts from the current state: the result reflects every write that was acknowledged before the call. That
+    needs a quorum. With `stale=True` or `timeout=0`, it starts from one replica's state instead, which may lag. The
+    query then runs as for `watch_query`, so a value that is true only briefly may be missed.
+
+    `timeout`: seconds; None waits indefinitely. Raises `ReadTimeoutError`, `NodeClosedError`, and any exception from
+    the query. May be cancelled.
     """
     timeout = check_timeout(timeout)
-    watch = _QueryWatch[Any](query, args, kwargs, None)
+    is_local = stale or timeout == 0
+    watch = _QueryWatch[Any](query, args, kwargs, None, None if is_local else Deadline(timeout))
     target, name = split_query(query, Replicated)
     if (direct := DIRECT_CALLS.get()) is not None and (log := target._home._aioraft_log) is not None:
         read = direct.before_query(log, target, name)
@@ -66,6 +74,11 @@ async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: A
         while not (result := await watch.read()):  # a node cannot always determine whether a value is true
             pass
         return result
+    if not is_local and watch.current_route is None:
+        raise ReadTimeoutError(
+            f"{query.__qualname__} could not read the current state within {timeout:.3g} s: check that the cluster has "
+            "a quorum, or pass stale=True"
+        )
     raise ReadTimeoutError(f"{query.__qualname__} returned no true value for {timeout:.3g} s")
 
 
@@ -83,12 +96,24 @@ def split_query(query: object, kind: type[T]) -> tuple[T, str]:
 class _QueryWatch(AsyncIterator[R]):
     """Iterates over the results of a query. It is a class, because a cancelled wait would end a generator."""
 
-    def __init__(self, query: object, args: tuple[Any, ...], kwargs: dict[str, Any], seen: bytes | None) -> None:
-        """`seen` identifies the last result that the reader has: see `WatchedObjectQueries.next`."""
+    def __init__(
+        self,
+        query: object,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        seen: bytes | None,
+        barrier_deadline: Deadline | None = None,
+    ) -> None:
+        """`seen` identifies the last result that the reader has: see `WatchedObjectQueries.next`. With
+        `barrier_deadline`, the first read on each route follows a read barrier.
+        """
         self._owner, self._query = split_query(query, Replicated)
         self._signature = self._owner._schema().queries[self._query]
         self._arguments = self._signature.encode(args, kwargs)
         self._seen = seen
+        self._barrier_deadline = barrier_deadline
+        self.current_route: Route | None = None
+        """The route that has passed the read barrier."""
 
     async def __anext__(self) -> R:
         try:
@@ -109,4 +134,13 @@ class _QueryWatch(AsyncIterator[R]):
         home = owner._home
         if home._aioraft_open_log is None or home._backend is None:
             raise home._aioraft_refusal(self._signature.what)
-        return home._backend.next_result(owner, self._query, self._arguments, self._seen)
+        backend = home._backend
+        if self._barrier_deadline is not None and backend.route is not self.current_route:
+            return self._read_after_barrier(owner, backend.route, self._barrier_deadline)
+        return backend.next_result(owner, self._query, self._arguments, self._seen)
+
+    async def _read_after_barrier(self, owner: Replicated, route: Route, deadline: Deadline) -> bytes:
+        # The deadline frees the barrier in the driver, which a cancellation would not.
+        await route.started_driver().read_barrier(deadline.seconds())
+        self.current_route = route
+        return await self._read_from(owner)

@@ -50,6 +50,32 @@ def watchers(room: Room) -> int:
     return sum(result.watchers for it in home._aioraft_results.watched.values() for result in it.results.values())
 
 
+@pytest.mark.slow
+@pytest.mark.virtual(always=True)
+@pytest.mark.parametrize("place", ["node", "client", "group of a node"])
+async def test_wait_until_starts_from_the_current_state(place: str) -> None:
+    async with Cluster(3, make, groups={"keys": Dict[int]}) as cluster, asyncio.timeout(DEADLINE_S):
+        leader = await cluster.leader()
+        lagging = next(node for node in cluster.nodes if node is not leader)
+        client = cluster.connect([lagging.address])
+        await client._start_for_stale_queries(keeps_host=True)
+        writer, reader = Dict[int].on(leader, "keys"), Dict[int].on(client if place == "client" else lagging, "keys")
+        if place == "group of a node":
+            writer, reader = [(await cluster.groups(node.id, "keys").open("a")).state for node in (leader, lagging)]
+        await writer.put("a", 1)
+        assert await wait_until(reader.get, "a") == 1
+        cluster.isolate(lagging.id)
+        await writer.pop("a")
+        assert await wait_until(reader.get, "a", timeout=0) == await wait_until(reader.get, "a", stale=True) == 1
+        with pytest.raises(aioraft.ReadTimeoutError):
+            await wait_until(reader.get, "a", timeout=0.1)
+        waiting = asyncio.ensure_future(wait_until(reader.get, "a"))
+        await writer.put("a", 2)
+        cluster.heal()
+        assert await waiting == 2
+        await client.aclose()
+
+
 @pytest.mark.parametrize("place", ["node", "client", "group of a node", "group of a client"])
 async def test_results_errors_and_the_end(place: str) -> None:
     async with Cluster(1, make) as cluster, cluster.connect() as client, asyncio.timeout(DEADLINE_S):
@@ -116,6 +142,7 @@ async def test_threads_and_mistakes() -> None:
                 with pytest.raises(aioraft.ReadTimeoutError):
                     aioraft.sync.wait_until(room.after, 0, timeout=0.01)
                 room.say("hello")
+                assert aioraft.sync.wait_until(room.after, 0, stale=True) == [Line("hello")]
                 assert next(watch) == aioraft.sync.wait_until(room.after, 0) == [Line("hello")]
 
     async with Cluster(1, make) as cluster, cluster.connect() as client:
