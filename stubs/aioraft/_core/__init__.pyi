@@ -712,6 +712,12 @@ class DriverHandle:
         for the state machine to apply it.
         """
     @property
+    def readable_from(self, /) -> int | None:
+        """
+        The plain index that a node's state machine must have applied before it serves stale reads. It is 2**64 - 1
+        until a new replica has caught up, and None until the driver's first answer.
+        """
+    @property
     def rejected_through(self, /) -> int:
         """
         For nodes: the index through which the cluster has rejected all commands, before it had a state machine. Never

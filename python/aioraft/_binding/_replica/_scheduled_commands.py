@@ -123,7 +123,9 @@ class CommandScheduler:
         driver = self._replica.started_driver()
         try:
             while True:
-                await self._replica.wait_until_readable(True, None)
+                # Only a leader reads its state. A new follower would request a read barrier, to catch up.
+                if driver.leadership[3] is not None:
+                    await self._replica.wait_until_readable(True, None)
                 # `changes` counts the changes of leadership. `term` is None unless this node leads, and has applied all
                 # entries of earlier terms.
                 changes, _, _, term = driver.leadership

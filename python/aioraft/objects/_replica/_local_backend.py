@@ -121,9 +121,12 @@ class LocalBackend(Backend):
         given, name, args, kwargs = call
         target, lookup = self.objects[given._name], self._lookup
         arguments = target._schema().queries[name].encode(args, kwargs)
-        replay = self._replica.replay
+        replica = self._replica
+        if stale and not replica.has_caught_up:
+            await replica.wait_until_caught_up(seconds)
+        replay = replica.replay
         if not stale or self._progress.is_partly_applied or (replay is not None and not replay.is_passed):
-            await self._replica.wait_until_readable(stale, seconds)
+            await replica.wait_until_readable(stale, seconds)
         if (signature := lookup.local_query(target, name)) is None:
             signature = await self._wait_for_state(target, name, seconds)
         result = signature.function(target, *signature.decode(arguments))

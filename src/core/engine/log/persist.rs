@@ -12,6 +12,7 @@ use prost::Message as _;
 use raft::eraftpb::{Entry, HardState};
 
 use crate::engine::GroupId;
+use crate::engine::NOT_CAUGHT_UP;
 use crate::engine::apply::replay_record::ReplayRecord;
 use crate::messages::wire::OutgoingMessage;
 use crate::mutants::{self, Mutant};
@@ -42,10 +43,12 @@ pub struct PersistRequest {
 }
 
 impl PersistRequest {
-    /// The first write of a new group: it stores the empty log [`GroupState::bootstrap`].
+    /// The first write of a new replica: it stores the empty log [`GroupState::bootstrap`], and that the replica has
+    /// yet to catch up (rule C14).
     pub fn bootstrap(log_id: (u64, u64)) -> Self {
         let GroupState { truncated, hard_state, .. } = GroupState::bootstrap(log_id);
-        Self { truncated: Some(truncated), hard_state: Some(hard_state), sync: true, ..Self::default() }
+        let replay = Some(Box::new(ReplayRecord { readable_from: NOT_CAUGHT_UP, ..ReplayRecord::default() }));
+        Self { truncated: Some(truncated), hard_state: Some(hard_state), replay, sync: true, ..Self::default() }
     }
 
     /// Converts this write into the part of a batch that belongs to `group`. The snapshot's name and the replay record

@@ -19,9 +19,10 @@ impl Engine {
         self.has_more = self.handle_readies(now)?;
         self.release_cached_entries();
         // These steps depend on what the Readies have applied. Each does nothing unless it has work: the end of the
-        // replay at startup, a postponed leadership transfer to this node, a repair of the application's state, or a
-        // version upgrade.
+        // replay at startup or of a new replica's catch-up, a postponed leadership transfer to this node, a repair of
+        // the application's state, or a version upgrade.
         self.finish_replay();
+        self.finish_first_catch_up();
         self.resume_takeover();
         self.continue_repairs(now.boottime_ns);
         self.continue_upgrades();

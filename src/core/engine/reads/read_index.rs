@@ -93,6 +93,8 @@ impl Engine {
 
     /// Ends read barriers once the application has applied `index`.
     pub(in crate::engine) fn answer_reads(&mut self, readers: Vec<Waiter>, index: u64) {
+        // A new replica that has restarted with a complete log gets no append while the cluster is idle (rule C14).
+        self.peers.first_leader_commit.get_or_insert(index);
         let index = if mutants::on(Mutant::BarrierIgnoresCursor) { 0 } else { index };
         for reader in readers {
             self.effects.push(Effect::Ended(reader.token, CallEnd::Barrier(index)));

@@ -87,6 +87,8 @@ pub struct State {
     /// The last entry that an operator has ordered this node to skip (rule E4). It may have used a key again, so the
     /// outcomes of earlier entries are not remembered.
     pub last_skip: u64,
+    /// The last [`Completion::ReadableFrom`](crate::app_channel::Completion::ReadableFrom).
+    pub readable_from: Option<u64>,
 }
 
 impl State {

@@ -97,7 +97,6 @@ class ReplayCheck:
         "_expected",
         "_first_changes",
         "_group",
-        "_is_passed",
         "_must_compare",
         "_schedule",
         "_snapshot_check",
@@ -106,6 +105,7 @@ class ReplayCheck:
         "covers_results",
         "has_failed",
         "is_complete",
+        "is_passed",
     )
 
     def __init__(
@@ -123,7 +123,8 @@ class ReplayCheck:
         """The indexes after which the next replay may begin, each with `results` at that point. 0: the log's start."""
         self._first_changes: dict[int, float] = {}
         """For these indexes, when the state has first changed afterwards."""
-        self._is_passed = False
+        self.is_passed = False
+        """Whether the replay has passed its check, or needs none, so that reads may see the state."""
         self._must_compare = False
         """Whether the next stored check also requests a comparison with the other replicas."""
         self._waiters: tuple[asyncio.Future[None], ...] = ()
@@ -147,14 +148,9 @@ class ReplayCheck:
         """Ask the schedule to store a new check of this state soon."""
         self._schedule.add(self)
 
-    @property
-    def is_passed(self) -> bool:
-        """Whether the replay has passed its check, or needs none, so that reads may see the state."""
-        return self._is_passed
-
     async def wait(self) -> None:
         """Wait until reads may see the state. Raises `FatalError` if the replay has given a different one."""
-        while not self._is_passed and self._driver is not None:
+        while not self.is_passed and self._driver is not None:
             ended = self._driver.wait_applied(UNREACHABLE_INDEX)  # fails when the node ends; `_mark_passed` resolves it
             self._waiters += (ended,)
             await ended
@@ -164,11 +160,11 @@ class ReplayCheck:
 
         If it brings this run's first state, hide the empty one until it has ended.
         """
-        self._is_passed &= self._changed_at_s > 0
+        self.is_passed &= self._changed_at_s > 0
 
     def _mark_passed(self) -> None:
         """Mark the replay as checked, and wake the reads that wait for that."""
-        self._is_passed = True
+        self.is_passed = True
         self._expected = None
         for waiter in self._waiters:
             if not waiter.done():
@@ -218,7 +214,7 @@ class ReplayCheck:
                 self.has_failed = True
                 return problem
         # Any snapshot but the one with which the node starts is from another node, perhaps for a repair.
-        is_received = self._is_passed and self._changed_at_s > 0
+        is_received = self.is_passed and self._changed_at_s > 0
         self._starts = {index: results}
         self._must_compare = True
         self._changed_at_s = runtime.monotonic()
@@ -322,7 +318,7 @@ class ReplayCheck:
         """
         if (
             self._driver is None
-            or not self._is_passed
+            or not self.is_passed
             or self._applier.is_partly_applied
             or self._driver.has_unconfirmed_upgrade
         ):

@@ -20,6 +20,10 @@ pub struct Backlog {
     pub restoring: Option<Box<Restoring>>,
     /// Clients' queries that wait until the replay is checked (rule E2).
     pub deferred_queries: Vec<Completion>,
+    /// Clients' queries that wait until a new replica has caught up (rule C14).
+    pub early_queries: Vec<Completion>,
+    /// Whether the replica is known to have caught up.
+    pub has_caught_up: bool,
 }
 
 /// The rest of a `Completion::Apply`.
@@ -47,7 +51,24 @@ impl Backlog {
         }
     }
 
-    /// Whether all completions are handled, apart from the deferred queries.
+    /// Keeps a query until the replica has caught up. That may take for ever, so the queries that their clients have
+    /// given up are dropped before the list grows.
+    pub fn keep_early_query(&mut self, query: Completion) {
+        if self.early_queries.len() == self.early_queries.capacity() {
+            self.early_queries.retain(|it| matches!(it, Completion::Query { caller, .. } if caller.strong_count() > 0));
+            self.early_queries.reserve(self.early_queries.len());
+        }
+        self.early_queries.push(query);
+    }
+
+    /// Puts the queries first that have waited for the replica to catch up.
+    pub fn resume_early_queries(&mut self) {
+        for query in std::mem::take(&mut self.early_queries).into_iter().rev() {
+            self.completions.push_front(query);
+        }
+    }
+
+    /// Whether all completions are handled, apart from the deferred and the early queries.
     pub fn is_empty(&self) -> bool {
         self.batch.is_none() && self.restoring.is_none() && self.completions.is_empty()
     }

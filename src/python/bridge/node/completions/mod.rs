@@ -34,6 +34,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 
 pub use self::backlog::Backlog;
+use self::pauses::is_about_node;
 use self::slice::Slice;
 use super::handle::DriverHandle;
 use crate::app_channel::{AppChannel, ApplicationAnswer, CallEnd, Completion, ReplayRequest, Request, Token, Work};
@@ -188,6 +189,9 @@ impl Dispatcher<'_> {
             if !backlog.deferred_queries.is_empty() && !self.is_state_hidden() {
                 backlog.resume_deferred_queries();
             }
+            if !backlog.early_queries.is_empty() && self.has_caught_up(backlog) {
+                backlog.resume_early_queries();
+            }
             if self.slice.is_over {
                 return Ok(());
             }
@@ -248,6 +252,11 @@ impl Dispatcher<'_> {
                 self.handle.state_machine.versions.continue_with(&record.versions, version, unconfirmed_upgrade);
                 self.handle.state.lock().last_skip = record.skips.iter().copied().max().unwrap_or(0);
                 self.handle.state_machine.replay.begin(py, *record, snapshot)?;
+            }
+            Completion::ReadableFrom(index) => self.handle.state.lock().readable_from = Some(index),
+            // A client without a session can reach a new replica. Its checks and waits need a session, and so come later.
+            query @ Completion::Query { .. } if !self.has_caught_up(backlog) && !is_about_node(&query) => {
+                backlog.keep_early_query(query);
             }
             // The state is hidden until a replay is checked, an upgrade is confirmed, or a slow write is committed.
             query @ (Completion::Query { .. } | Completion::Check { .. } | Completion::Wait { .. })

@@ -13,6 +13,11 @@ use crate::state::command::CommandKind;
 /// The first byte of a query about the node itself (`_host_info_queries.py`).
 const ABOUT_NODE: u8 = 0xc1;
 
+/// Whether this is a client's query about the node itself, such as a readiness probe.
+pub(super) fn is_about_node(request: &Completion) -> bool {
+    matches!(request, Completion::Query { kind: CommandKind::Object, payload, .. } if payload.first() == Some(&ABOUT_NODE))
+}
+
 impl Dispatcher<'_> {
     #[inline]
     pub(super) fn is_paused(&self) -> bool {
@@ -23,7 +28,10 @@ impl Dispatcher<'_> {
     /// meanwhile, and a read that needs a waiting entry waits for the applied index.
     pub(super) fn next_during_pause(&self, backlog: &Backlog) -> Option<usize> {
         let may_overtake = |completion: &Completion| match completion {
-            Completion::Query { .. } | Completion::Wait { .. } | Completion::Leadership(_) => true,
+            Completion::Query { .. }
+            | Completion::Wait { .. }
+            | Completion::Leadership(_)
+            | Completion::ReadableFrom(_) => true,
             // These listings come from the driver, and not from the state machine.
             Completion::Locks { .. }
             | Completion::GroupLocks(..)
@@ -99,12 +107,16 @@ impl Dispatcher<'_> {
     /// Whether this query, check or wait of a client is deferred. A query about the node reads no database, so it does
     /// not wait for the commit of a slow write: a worker's readiness probe would time out.
     pub(super) fn must_defer(&self, request: &Completion) -> bool {
-        match request {
-            Completion::Query { kind: CommandKind::Object, payload, .. } if payload.first() == Some(&ABOUT_NODE) => {
-                self.is_state_unchecked()
-            }
-            _ => self.is_state_hidden(),
+        if is_about_node(request) { self.is_state_unchecked() } else { self.is_state_hidden() }
+    }
+
+    /// Whether the replica has caught up with its cluster once, in this run or an earlier one (rule C14).
+    pub(super) fn has_caught_up(&self, backlog: &mut Backlog) -> bool {
+        if !backlog.has_caught_up {
+            let readable_from = self.handle.state.lock().readable_from;
+            backlog.has_caught_up = readable_from.is_some_and(|index| self.app_channel.cursor.applied() >= index);
         }
+        backlog.has_caught_up
     }
 
     fn is_state_unchecked(&self) -> bool {
