@@ -673,6 +673,8 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         `timeout`: in seconds, by default `Config.read_timeout`; None waits indefinitely. Raises `ReadTimeoutError`.
         """
         seconds = resolve_timeout(timeout, self._config.read_timeout)
+        if (route := self._log.nearest).is_quarantined:
+            await route.wait_until_serving(seconds)
         if tracing.is_on:
             with tracing.tracer.call("read_barrier"):
                 return await self._log.barrier(seconds)

@@ -49,8 +49,10 @@ class Route(abc.ABC):
         self.driver: DriverHandle | None = None
         self.is_remote = False
         self.is_closing = False
-        self.has_caught_up = True
-        """False until a stale read has passed `wait_until_caught_up`. The host of a session has always caught up."""
+        self.is_serving = True
+        """False if a read must pass `wait_until_serving` first. The host of a session checks that itself."""
+        self.is_quarantined = False
+        """Whether linearizable reads must pass it too, because this route's state has diverged (rule H7)."""
         self.clock: Callable[[], float] | None = None
         """The event loop's clock, if this route can return a request unsent, so that a retry needs its start time."""
         self.budget: Budget | None = None
@@ -104,8 +106,8 @@ class Route(abc.ABC):
     def outdate(self) -> None:  # noqa: B027 - only a replica has a state
         """Called when the log continues on another route. A replica then refuses further reads of its stale state."""
 
-    async def wait_until_caught_up(self, seconds: float | None) -> None:  # noqa: B027 - only a replica can be new
-        """Wait until this route may serve its first stale read."""
+    async def wait_until_serving(self, seconds: float | None) -> None:  # noqa: B027 - only a replica has a state
+        """Wait until this route may serve stale reads."""
 
     def claims(self) -> Claims:
         """Return the locks of this route, creating their `Claims` at first use. Raises unless the route is open."""

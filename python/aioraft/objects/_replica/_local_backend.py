@@ -122,8 +122,8 @@ class LocalBackend(Backend):
         target, lookup = self.objects[given._name], self._lookup
         arguments = target._schema().queries[name].encode(args, kwargs)
         replica = self._replica
-        if stale and not replica.has_caught_up:
-            await replica.wait_until_caught_up(seconds)
+        if stale and not replica.is_serving:
+            await replica.wait_until_serving(seconds)
         replay = replica.replay
         if not stale or self._progress.is_partly_applied or (replay is not None and not replay.is_passed):
             await replica.wait_until_readable(stale, seconds)
@@ -211,6 +211,8 @@ class LocalBackend(Backend):
         self, request: ReadRequest, deadline: Deadline, targets: Sequence[Replicated] = ()
     ) -> Reading | None:
         driver = self.route.started_driver()
+        if self.route.is_quarantined:
+            await self.route.wait_until_serving(deadline.seconds())
         if request.read_index is None:
             await driver.read_barrier_in_task(deadline.seconds())
         await self._progress.wait_until_fully_applied()  # a long entry may have paused half-way (rule C8)

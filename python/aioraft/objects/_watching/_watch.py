@@ -98,8 +98,8 @@ class _Source(Generic[V]):
         if isinstance(self._changes, RemoteWait):
             return await self._ask(self._changes)
         backend = owner._home._backend
-        if backend is not None and not backend.route.has_caught_up:
-            await backend.route.wait_until_caught_up(None)
+        if backend is not None and not backend.route.is_serving:
+            await backend.route.wait_until_serving(None)
         stored = await self._changes.read(self._cursor)
         query = owner._schema().queries[_STEP] if backend is None else backend.signature_for_replica(owner, _STEP)
         decode = functools.partial(query.read_answer, query.write(stored))

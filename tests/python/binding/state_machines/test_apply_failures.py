@@ -68,7 +68,9 @@ async def test_a_command_that_only_one_build_applies_is_reported_also_if_none_fo
         assert "node 3" not in two.status().difference
         await compare(cluster)  # the nodes go on, and equal results do not hide it
         assert all(differences(cluster))
-    assert [it.levelno for it in caplog.records if it.name == "aioraft.copies"] == [logging.ERROR] * 5  # and the quarantine
+    assert [it.levelno for it in caplog.records if it.name == "aioraft.copies"] == [
+        logging.ERROR
+    ] * 5  # and the quarantine
 
 
 @pytest.mark.slow

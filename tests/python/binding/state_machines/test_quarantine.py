@@ -163,7 +163,10 @@ async def test_a_diverged_group_affects_only_that_group():
         kinds = Inflating, Till, Till
         for node, kind in zip(cluster.nodes, kinds, strict=True):
             node.groups("tills", kind)
-        bad, good = ([await node.groups("tills", kind).open(name) for node, kind in zip(cluster.nodes, kinds, strict=True)] for name in "ab")
+        bad, good = (
+            [await node.groups("tills", kind).open(name) for node, kind in zip(cluster.nodes, kinds, strict=True)]
+            for name in "ab"
+        )
         while not bad[0]._copy("a test").quarantine.reason:
             await bad[1].propose_many([b"1"] * 40)
             await asyncio.sleep(COMPARED_S)

@@ -90,4 +90,4 @@ async def test_an_export_takes_each_log_from_its_own_majority(run):
 
 def lose_rows(target):
     """Empty one replica of a `Dict`, as a defect would."""
-    target._items._rows.clear()
+    target._items._rows = type(target._items._rows)()

@@ -11,7 +11,6 @@ from aioraft._binding._replica._checks import _release_repair
 from aioraft._binding._replica._checks._apply_failures import History, Verdict, compare_histories, may_have_failed_alone
 from aioraft._web._report import why_not_ready
 from aioraft.sqlite import Database, connect
-from aioraft.sqlite._store import Store
 from aioraft.testing import Cluster
 from tests.support.databases import tamper
 from tests.support.deployments import builds
@@ -30,23 +29,23 @@ FOUND_S = 60
 
 
 def on_release(minor):
-    """Return a `Database` whose SQLite claims the release 3.`minor`, and gives `minor` for each `abs`."""
+    """Return a `Database` whose SQLite claims the release 3.`minor`, and whose `abs` adds `minor`."""
 
-    class OnRelease(Database):
-        def comparable_state(self):
-            return None
+    def apply(self, entry):
+        self.db.create_function("abs", 1, lambda number: number + minor, deterministic=True)
+        return Database.apply(self, entry)
 
-        def apply(self, entry):
-            self.db.create_function("abs", 1, lambda number: number + minor, deterministic=True)
-            return super().apply(entry)
+    def database_of(self):
+        store = Database._aioraft_database(self)
+        store.release = f"3.{minor}.0"
+        return store
 
-        def _aioraft_database(self):
-            database = super()._aioraft_database()
-            assert isinstance(database, Store)
-            database.release = f"3.{minor}.0"
-            return database
-
-    return OnRelease
+    kind = type("OnRelease", (Database,), {})
+    # `Database` refuses a subclass that defines these.
+    kind.apply = apply
+    kind._aioraft_database = database_of
+    kind.comparable_state = lambda _: None
+    return kind
 
 
 OLD, NEW, NEWEST = map(on_release, (40, 50, 60))

@@ -29,7 +29,7 @@ class Agreement:
         return differing != before
 
     def majority_against(self, node: int, candidates: Iterable[int], quorum: int) -> list[int]:
-        """Return those of `candidates` that outvote `node`, in the order of their IDs; empty unless they are a quorum."""
+        """Return those of `candidates` that outvote `node`, sorted; empty unless they are a quorum."""
         return self._agreeing({*candidates}.intersection(self.announced.get(node, ())), quorum)
 
     def has_majority(self, voters: Collection[int], quorum: int) -> bool:

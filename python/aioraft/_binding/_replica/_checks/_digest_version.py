@@ -22,6 +22,7 @@ from typing import Any, Final
 from ...._core import DriverHandle
 from ..._runtime._code_digest import digest_of_method
 from ..._state_machine import StateMachine
+from ._digests import Digests, has_equal_digest
 from ._snapshot_check import state_digest_of
 
 VERSION_PART: Final = "state_digest() version"
@@ -77,9 +78,17 @@ class DigestVersion:
         """Return the numbers of `VERSION_PART`."""
         return 0, 0, self._version, _code_of(type(self._machine))
 
-    def on_equal_digests(self, index: int, ours: Sequence[int], theirs: Sequence[int]) -> None:
-        """Handle two reports with equal digests at `index`, given the `VERSION_PART` of each."""
-        reported = [index if part[_VERSION_AT] == _UNKNOWN else part[_VERSION_AT] for part in (ours, theirs)]
+    def compare(self, index: int, ours: Digests, theirs: Mapping[str, Sequence[int]], *, is_own: bool) -> None:
+        """Share a version with the sender of a report, if its digest at `index` equals ours.
+
+        With `is_own` this node has sent it. That counts only if an earlier run did, with another version.
+        """
+        if VERSION_PART not in theirs or not has_equal_digest(ours, theirs):
+            return
+        versions = [report[VERSION_PART][_VERSION_AT] for report in (ours, theirs)]
+        if is_own and versions[0] == versions[1]:
+            return
+        reported = [index if version == _UNKNOWN else version for version in versions]
         if max(reported) > self._version:
             self._version = max(reported)
             self._store()

@@ -61,9 +61,16 @@ class Quarantine:
     """Decides whether this node's replica of one log may serve calls."""
 
     def __init__(
-        self, comparison: StateComparison, group: str | None = None, of_main_log: Quarantine | None = None
+        self,
+        comparison: StateComparison,
+        on_change: Callable[[bool], None],
+        group: str | None = None,
+        of_main_log: Quarantine | None = None,
     ) -> None:
-        """For a group, `group` is its "kind/name", and `of_main_log` shows its standing in the node's status."""
+        """`on_change` gets whether the replica is quarantined now.
+
+        For a group, `group` is its "kind/name", and `of_main_log` shows its standing in the node's status.
+        """
         self.reason: str | None = None
         """Why this replica answers no calls. It names no key or table, because anybody can read it from `/readyz`."""
         self.trouble: str | None = None
@@ -73,6 +80,7 @@ class Quarantine:
         self.release_repair: ReleaseRepair | None = None
         """Set if the state is an `aioraft.sqlite.Database`."""
         self._comparison = comparison
+        self._on_change = on_change
         self._group = group
         self._of_main_log = of_main_log
         self._agreement = Agreement()
@@ -141,10 +149,13 @@ class Quarantine:
     # Calls and probes
 
     async def wait_until_over(self, seconds: float | None) -> None:
-        """Wait until this replica may answer. After `seconds`, raise a `ReadTimeoutError` that says why it may not."""
+        """Wait until this replica may answer, or has ended.
+
+        After `seconds`, raise a `ReadTimeoutError` that says why it may not.
+        """
         try:
             async with asyncio.timeout(seconds):
-                while self._ended is not None:
+                while self._ended is not None and not self._ended.is_set():
                     await self._ended.wait()
         except TimeoutError:
             raise ReadTimeoutError(self.reason or "this node's replica was being repaired: retry") from None
@@ -185,7 +196,8 @@ class Quarantine:
                 elif differs or self._needs_comparison or self._must_announce():
                     self.review_soon(_REVIEW_INTERVAL_S if self._group is None else _GROUP_REVIEW_INTERVAL_S)
                 return
-        self._set_reason(None)  # the waiting calls then raise why the replica has ended
+        if self._ended is not None:
+            self._ended.set()  # the waiting calls then raise why the replica has ended
 
     def _compare_and_announce(self) -> None:
         """Propose the request for a comparison and this node's announcement, if they are due."""
@@ -245,6 +257,7 @@ class Quarantine:
     def _set_reason(self, reason: str | None) -> None:
         """Make calls wait for `reason`, or with None let them go on."""
         self.reason = reason
+        self._on_change(reason is not None)
         if reason is not None:
             self._ended = self._ended or asyncio.Event()
         elif self._ended is not None:

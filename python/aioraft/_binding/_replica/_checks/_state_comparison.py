@@ -535,10 +535,8 @@ class StateComparison:
         if ours is None:
             return
         was_in_doubt = self.is_in_doubt
-        if self.digest_version is not None and VERSION_PART in theirs and has_equal_digest(ours, theirs):
-            # This node's own report counts only if an earlier run has sent it, with a version that this one lacks.
-            if node != self.node or theirs[VERSION_PART] != [*ours[VERSION_PART]]:
-                self.digest_version.on_equal_digests(plain_index(index), ours[VERSION_PART], theirs[VERSION_PART])
+        if self.digest_version is not None:
+            self.digest_version.compare(plain_index(index), ours, theirs, is_own=node == self.node)
         if node != self.node:
             self._is_requested = False
             self._compare_reports(node, index, ours, theirs)
