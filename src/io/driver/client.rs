@@ -34,6 +34,7 @@ use crate::node::ClockReading;
 use crate::system::clock;
 use crate::system::nonces::jitter_seed;
 use crate::system::panics::until_task_panics;
+use crate::transport::Resolver;
 pub use crate::transport::client::dialer::ClientDialer;
 
 /// How long a closing client tries to close its session on the host.
@@ -56,9 +57,19 @@ pub fn spawn(options: ClientOptions, application: Box<dyn Wake>) -> Result<Spawn
         application,
     };
     thread::spawn(start, |app_channel, wake| async {
+        prefetch_names(&options.addresses);
         let driver = ClientDriver::new(options, None, app_channel, wake);
         until_task_panics(driver.run()).await.unwrap_or_else(|panic| Some(Fatal::new(panic.to_string())))
     })
+}
+
+/// Begins to look up all names at once. A client dials one address at a time, so slow lookups would otherwise add up.
+fn prefetch_names(addresses: &[Address]) {
+    for address in addresses {
+        if let Address::Tcp(name) = address {
+            Resolver::system().prefetch(name);
+        }
+    }
 }
 
 /// As [`spawn`], but for a group, and for the thread of a node or of another client, whose status is `home`. The caller

@@ -30,12 +30,7 @@ type Job = Box<dyn FnOnce() + Send>;
 /// in the calling task.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, receiver) = oneshot::channel();
-    let mut job: Job = Box::new(move || {
-        let outcome = catch_unwind(AssertUnwindSafe(work));
-        if let Err(Err(panic)) = sender.send(outcome) {
-            tracing::error!("cancelled work panicked; please report this: {}", message_of(panic.as_ref()));
-        }
-    });
+    let mut job = new_job(work, sender);
     while let Err(refused) = POOL.with(|pool| pool.submit(job)) {
         job = refused;
         tokio::time::sleep(RETRY_DELAY).await;
@@ -45,6 +40,24 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
         Ok(Err(panic)) => resume_unwind(panic),
         Err(lost) => resume_unwind(Box::new(lost.to_string())),
     }
+}
+
+/// Starts `work` on another thread, and does not wait for it. Drops it if no thread can be started.
+pub fn try_start(work: impl FnOnce() + Send + 'static) {
+    let (sender, _) = oneshot::channel();
+    drop(POOL.with(|pool| pool.submit(new_job(work, sender))));
+}
+
+fn new_job<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+    sender: oneshot::Sender<thread::Result<T>>,
+) -> Job {
+    Box::new(move || {
+        let outcome = catch_unwind(AssertUnwindSafe(work));
+        if let Err(Err(panic)) = sender.send(outcome) {
+            tracing::error!("cancelled work panicked; please report this: {}", message_of(panic.as_ref()));
+        }
+    })
 }
 
 /// The pool of one driver. Dropping it does not wait for its threads, because a name lookup can hang.

@@ -44,7 +44,7 @@ pub mod snapshots;
 mod tests;
 pub mod tls;
 
-pub use common::resolve::Resolve;
+pub use common::resolve::Resolver;
 pub use events::Events;
 pub use network::Network;
 pub use options::NetworkOptions;

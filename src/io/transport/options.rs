@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::common::resolve::{Resolve, SystemResolver};
+use super::common::resolve::Resolver;
 use super::tls::Tls;
 use crate::engine::{FORWARDED_BYTES_MAX, Now};
 use crate::messages::admin::REQUEST_BYTES_MAX;
@@ -33,7 +33,7 @@ pub struct NetworkOptions {
     pub inbound_per_peer_max: usize,
     /// The timeout of a handshake, on either side.
     pub handshake_timeout: Duration,
-    /// The timeout of a name lookup, and of connecting to an address.
+    /// How long an attempt waits for a name lookup, and then for the connection to each address.
     pub connect_timeout: Duration,
     /// The first backoff before dialling again.
     pub redial_min: Duration,
@@ -87,7 +87,7 @@ pub struct NetworkOptions {
     /// Whether peers on this machine may release this node's locks when this process has exited (rule L3).
     pub sends_process_mark: bool,
     /// Resolves names.
-    pub resolver: Rc<dyn Resolve>,
+    pub resolver: Resolver,
 }
 
 impl Default for NetworkOptions {
@@ -124,7 +124,7 @@ impl Default for NetworkOptions {
             now: Now::default,
             tls: None,
             sends_process_mark: false,
-            resolver: Rc::new(SystemResolver),
+            resolver: Resolver::system(),
         }
     }
 }

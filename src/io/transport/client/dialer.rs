@@ -16,7 +16,7 @@ use crate::system::blocking;
 use crate::transport::client::duplex::{ClientStream, Duplex};
 use crate::transport::client::handshake::{ClientHandshakeError, handshake_with_host};
 use crate::transport::client::socket;
-use crate::transport::common::resolve::look_up;
+use crate::transport::common::resolve::Resolver;
 use crate::transport::common::sockets::{configure, connect};
 use crate::transport::tls::certificate;
 use crate::transport::tls::secure;
@@ -28,7 +28,7 @@ use crate::transport::tls::{TlsError, TlsFiles};
 pub struct ClientDialer {
     /// The cluster's name. A node of another cluster refuses the client.
     pub cluster: String,
-    /// The timeout of a name lookup, and of connecting to an address.
+    /// How long an attempt waits for a name lookup, and then for the connection to each address.
     pub connect_timeout: Duration,
     /// The timeout of the handshake.
     pub handshake_timeout: Duration,
@@ -121,7 +121,7 @@ impl ClientDialer {
             }
             Address::Tcp(name) => name,
         };
-        let found = with_timeout("looking it up", self.connect_timeout, look_up(name)).await?;
+        let found = Resolver::system().resolve(name, self.connect_timeout).await?;
         let endpoints = in_turn(found, previous);
         let mut failures = Vec::new();
         for &endpoint in &endpoints {

@@ -219,10 +219,8 @@ async fn connect_at(
     address: &str,
 ) -> Result<(Handshake, MaybeTlsStream), DialError> {
     let owned_address = || address.to_owned();
-    let connect_timeout = peers.options.connect_timeout;
-    let found = with_timeout(connect_timeout, peers.options.resolver.resolve(address))
-        .await
-        .map_err(|error| DialError::Lookup { address: owned_address(), error })?;
+    let lookup = peers.options.resolver.resolve(address, peers.options.connect_timeout);
+    let found = lookup.await.map_err(|error| DialError::Lookup { address: owned_address(), error })?;
     let mut last_error = DialError::NoAddress { address: owned_address() };
     for endpoint in found {
         match connect_endpoint(peers, peer, role, address, endpoint).await {

@@ -21,7 +21,7 @@ const CONCURRENT_MAX: usize = 32;
 pub(in crate::transport) async fn ask(peers: &Peers, seeds: &[String]) {
     let mut lookups = Vec::<Attempt<'_, _>>::new();
     for seed in seeds {
-        let lookup = with_timeout(peers.options.connect_timeout, peers.options.resolver.resolve(seed));
+        let lookup = peers.options.resolver.resolve(seed, peers.options.connect_timeout);
         lookups.push(Box::pin(async move { (seed, lookup.await) }));
     }
     let mut seeds_by_endpoint = BTreeMap::<_, Vec<&str>>::new();

@@ -77,21 +77,35 @@ fn a_new_address_is_tried_at_once_and_known_addresses_are_kept() {
 
 #[test]
 fn a_refusal_is_not_hidden_by_another_ip_address_of_the_name() {
-    struct FixedResolver(Vec<SocketAddr>);
-
-    impl Resolve for FixedResolver {
-        fn resolve<'a>(&'a self, _: &'a str) -> Lookup<'a> {
-            Box::pin(std::future::ready(Ok(self.0.clone())))
-        }
-    }
-
     run(async {
         let (mut one, two) = (NodeConfig::new(1), NodeConfig::new(2).node());
         two.peer_admission.refused.borrow_mut().push(1);
         let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        one.options.resolver = Rc::new(FixedResolver(vec![two.network.local_address(), closed_port]));
+        let endpoints = vec![two.network.local_address(), closed_port];
+        one.options.resolver = Resolver::new(move |_| Ok(endpoints.clone()));
         let mut one = one.node();
         one.network.set_peer(2, "two.example:7400");
         assert!(one.refused_by_them().await.contains("node 1 is not a member"));
+    });
+}
+
+#[test]
+fn a_peer_is_reached_although_each_lookup_takes_longer_than_an_attempt_waits() {
+    run(async {
+        let mut one = NodeConfig::new(1);
+        let two = NodeConfig::new(2).node();
+        let endpoint = two.network.local_address();
+        let connect_timeout = Duration::from_millis(100);
+        one.options.connect_timeout = connect_timeout;
+        // Each attempt begins after the previous one's lookup has ended.
+        one.options.redial_min = 4 * connect_timeout;
+        one.options.redial_max = 4 * connect_timeout;
+        one.options.resolver = Resolver::new(move |_| {
+            std::thread::sleep(2 * connect_timeout);
+            Ok(vec![endpoint])
+        });
+        let mut one = one.node();
+        one.network.set_peer(2, "two.example:7400");
+        one.up(2).await;
     });
 }
