@@ -18,7 +18,7 @@ from .._config import TLS
 from .._errors import ConfigError
 from .._wire._admin import AdminError
 from .._wire._status import Status
-from ._targets import Target
+from ._targets import LOOKUP_TIMEOUT_S, Target
 
 _log: Final = logging.getLogger("aioraft.node")
 
@@ -45,9 +45,9 @@ class SplitBrainGuard:
         return None if answer is None else answer.leader_address
 
     async def has_cluster(self, address: str) -> bool:
-        """Return whether a member of any cluster of this name answers there, within two seconds."""
+        """Return whether a member of any cluster of this name answers there in time."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_TIMEOUT_S):
+            async with asyncio.timeout(LOOKUP_TIMEOUT_S + _TIMEOUT_S):
                 answer = await self._send(Target(address), {})
                 return answer is not None and answer.kind == "refused"
         return False

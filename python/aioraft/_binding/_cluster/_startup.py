@@ -18,7 +18,7 @@ import itertools
 import logging
 import os
 import socket
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, cast
 
 from ..._core import AdminClient, DriverHandle, listeners, recorded
@@ -487,14 +487,13 @@ class Seeds:
         """Ask all seeds concurrently for a place for the directory with this `identity`. Return the first one given, or
         None.
         """
-        requests = [start_task(self._ask(seed, identity)) for seed in await self._targets()]
-        try:
-            for answer in asyncio.as_completed(requests):
-                if (place := await answer) is not None:
-                    return place
-        finally:
-            await _cancel_and_wait(requests)
-        return None
+        requests = [self._ask_nodes_of(seed, identity) for seed in self._other_seeds]
+        requests += [self._ask(Target(member), identity) for member in self._members if member not in self._other_seeds]
+        return await _first_place(requests)
+
+    async def _ask_nodes_of(self, seed: str, identity: int) -> InitialMembership | None:
+        """Ask all nodes that a seed's name stands for. A slow lookup of that name does not delay the other seeds."""
+        return await _first_place([self._ask(target, identity) for target in await self._targets_of(seed)])
 
     async def _ask(self, seed: Target, identity: int) -> InitialMembership | None:
         """Ask one seed to add this node to its cluster. Return the node's place, or None if the seed refuses or is
@@ -540,10 +539,21 @@ class Seeds:
 async def _endpoints_of(address: str) -> list[str]:
     """Return the IP addresses of "host:port", with that port; none if the lookup fails."""
     try:
-        async with asyncio.timeout(_JOIN_TIMEOUT_S):
-            return endpoints_in(await runtime.resolve(*parse_address("an address", address)))
+        return endpoints_in(await runtime.resolve(*parse_address("an address", address)))
     except (OSError, UnicodeError):  # a request to that address reports it
         return []
+
+
+async def _first_place(requests: Iterable[Coroutine[Any, Any, InitialMembership | None]]) -> InitialMembership | None:
+    """Run the requests concurrently. Return the first place that one of them gets, or None."""
+    tasks = [start_task(request) for request in requests]
+    try:
+        for answer in asyncio.as_completed(tasks):
+            if (place := await answer) is not None:
+                return place
+    finally:
+        await _cancel_and_wait(tasks)
+    return None
 
 
 async def _cancel_and_wait(tasks: Sequence[asyncio.Task[Any]]) -> None:

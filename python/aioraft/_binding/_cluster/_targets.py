@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+LOOKUP_TIMEOUT_S: Final = 15.0
+"""How long a one-time check waits for a name. The system waits 5 seconds for each name server that is down."""
 
 
 class Target(NamedTuple):

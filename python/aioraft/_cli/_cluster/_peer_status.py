@@ -30,8 +30,12 @@ def query_peers(
 
     connect = admin_client_factory(arguments)
     peers = [member for member in members["members"] if member["connected"] and member["id"] != asked]
+
+    def call_peer(address: str) -> T:
+        return call(connect(address), arguments.timeout)  # `connect` looks the name up, which may be slow too
+
     with ThreadPoolExecutor(max(1, len(peers))) as threads:
-        calls = {member["id"]: threads.submit(call, connect(member["address"]), arguments.timeout) for member in peers}
+        calls = {member["id"]: threads.submit(call_peer, member["address"]) for member in peers}
     answers: dict[int, T] = {}
     errors: list[str] = []
     for node, future in calls.items():

@@ -5,6 +5,7 @@ import contextlib
 import dataclasses
 import logging
 import socket
+import time
 
 import pytest
 import pytest_asyncio
@@ -211,6 +212,33 @@ async def test_with_tls_a_new_node_asks_every_address_of_its_seed(machines, tmp_
     await machines.start({"a": 0}, [0], bootstrap_expect=1, config=config)
     monkeypatch.setattr(socket, "getaddrinfo", resolving("all.invalid", [machines.addresses[at] for at in (2, 0)]))
     [joined] = await machines.start({"b": 1}, ["all.invalid:7400"], config=config)
+    assert len(joined.members()) == 2
+
+
+async def test_a_new_node_waits_for_a_slow_lookup_of_its_seed(machines, monkeypatch):
+    await machines.start({"a": 0}, [0], bootstrap_expect=1)
+    getaddrinfo = resolving("all.invalid", [machines.addresses[at] for at in (2, 0)])
+
+    def slow_getaddrinfo(host, *arguments):
+        if host == "all.invalid":
+            time.sleep(1.2)
+        return getaddrinfo(host, *arguments)
+
+    monkeypatch.setattr(_startup, "_JOIN_TIMEOUT_S", 1)
+    monkeypatch.setattr(socket, "getaddrinfo", slow_getaddrinfo)
+    [joined] = await machines.start({"b": 1}, ["all.invalid:7400"])
+    assert len(joined.members()) == 2
+
+
+async def test_a_lookup_that_hangs_does_not_delay_the_other_seeds(machines, monkeypatch):
+    await machines.start({"a": 0}, [0], bootstrap_expect=1)
+    resolve = _startup.runtime.resolve
+
+    async def hanging_resolve(host, *arguments):
+        return await (asyncio.Event().wait() if host == "hangs.invalid" else resolve(host, *arguments))
+
+    monkeypatch.setattr(_startup.runtime, "resolve", hanging_resolve)
+    [joined] = await machines.start({"b": 1}, [0, "hangs.invalid:7400"], bootstrap_expect=1)
     assert len(joined.members()) == 2
 
 
