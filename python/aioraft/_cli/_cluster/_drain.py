@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import math
 import time
 from typing import Any, Final
 
@@ -16,6 +17,8 @@ from .._output import exact_time, printable, write_notice, write_result
 _POLL_S: Final = 0.25
 _TAKEOVER_S: Final = 15.0
 """How long a node that has answered may be away, while another worker starts it."""
+_NOTICE_AFTER_S: Final = 10.0
+"""After this time, the command says once what it is waiting for."""
 
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -35,7 +38,11 @@ def _wait(arguments: argparse.Namespace) -> dict[str, Any]:
 
     deadline = time.monotonic() + arguments.timeout
     state, answered_at = call_cluster(arguments, ask, changes=False, is_for_one_node=True), time.monotonic()
+    notice_at = answered_at + _NOTICE_AFTER_S
     while not (state["finished"] or state["failed"] or time.monotonic() >= deadline):
+        if time.monotonic() >= notice_at:
+            notice_at = math.inf
+            write_notice("aioraft drain", f"still waiting for node {state['node']}: {printable(state['detail'])}")
         time.sleep(_POLL_S)
         try:
             state, answered_at = call_cluster(arguments, ask, changes=False, is_for_one_node=True), time.monotonic()
@@ -103,8 +110,8 @@ all processes that share it have exited. Use this command in a preStop hook.
 
 The exit status is 0 once the drain has finished. If the command exits earlier, the drain continues: run the command
 again to resume waiting. Without --leave, a node keeps any vote that no other member can take. The command fails if
-stopping the node would then cost the cluster or a group its quorum. It warns if no other member's retained log goes
-back as far.
+stopping the node would then cost the cluster or a group its quorum, but waits for voters that are starting, catching
+up or cut off from each other. It warns if no other member's retained log goes back as far.
 """,
     add_arguments=_add_arguments,
     run=_run,

@@ -38,23 +38,32 @@ impl PartialPartitions {
     /// Chooses the voters that do not count, besides those that are `impaired` anyway: first the one with the most
     /// broken links.
     pub fn partitioned(&self, impaired: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
-        let mut links = self.lasting.clone();
-        links.retain(|(one, other)| !impaired(*one) && !impaired(*other));
-        let mut chosen = BTreeSet::new();
-        loop {
-            let ends = || links.iter().flat_map(|(one, other)| [*one, *other]);
-            let Some(worst) = ends().max_by_key(|id| (ends().filter(|end| end == id).count(), *id)) else {
-                return chosen;
-            };
-            links.retain(|(one, other)| worst != *one && worst != *other);
-            chosen.insert(worst);
-        }
+        choose_ends(self.lasting.clone(), impaired)
+    }
+
+    /// As [`Self::partitioned`], but a link counts from its first report.
+    pub fn possibly_partitioned(&self, impaired: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+        choose_ends(self.since.keys().copied().collect(), impaired)
     }
 
     /// The running voters that this one cannot reach.
     pub fn unreached_by(&self, member: NodeId) -> impl Iterator<Item = NodeId> + '_ {
         let ends = self.lasting.iter().flat_map(|(one, other)| [(*one, *other), (*other, *one)]);
         ends.filter(move |(end, _)| *end == member).map(|(_, other)| other)
+    }
+}
+
+/// Chooses one end of each of the broken `links` between voters that are not `impaired`.
+fn choose_ends(mut links: Vec<(NodeId, NodeId)>, impaired: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+    links.retain(|(one, other)| !impaired(*one) && !impaired(*other));
+    let mut chosen = BTreeSet::new();
+    loop {
+        let ends = || links.iter().flat_map(|(one, other)| [*one, *other]);
+        let Some(worst) = ends().max_by_key(|id| (ends().filter(|end| end == id).count(), *id)) else {
+            return chosen;
+        };
+        links.retain(|(one, other)| worst != *one && worst != *other);
+        chosen.insert(worst);
     }
 }
 

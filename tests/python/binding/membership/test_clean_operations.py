@@ -9,6 +9,7 @@ import aioraft
 from aioraft._binding._cluster._workers._persisted_drain_state import SharedLifetime
 from aioraft.objects import Counter
 from aioraft.testing import World
+from aioraft.testing._world._faults import network_partition
 from tests.python.simulation.scenarios.drains import drain, voters
 
 
@@ -127,6 +128,45 @@ def test_v6_a_drain_fails_while_another_voter_is_drained_or_down():
         assert "the cluster the majority" in await drain(two, leave=True)
 
     play(script, spares=0)
+
+
+async def is_unreached(machine, witness):
+    peers = await witness.call(lambda node: node.status().peers)
+    return any(peer.address == machine.address and not peer.connected for peer in peers)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("link", ["between-the-others", "its-own"])
+def test_v6_a_drain_waits_until_partitioned_voters_have_connected(link):
+    async def script(*machines):
+        leader_id = await machines[0].call(lambda node: node.status().leader)
+        leader = machines[leader_id - 1]
+        one, other = (machine for machine in machines if machine is not leader)
+        with network_partition(leader._scheduler, [one], [other]):
+            # The drain begins before the link has been broken for long enough to impair a voter.
+            while not await is_unreached(other, one):
+                await asyncio.sleep(0.05)
+            await asyncio.sleep(0.1)
+            draining = asyncio.create_task(drain(one if link == "its-own" else leader))
+            await asyncio.sleep(35)
+            assert not draining.done(), draining.result()
+        assert await draining is None
+
+    play(script, spares=0)
+
+
+@pytest.mark.slow
+def test_v6_a_dead_voter_delays_no_drain():
+    async def script(one, two, *others):
+        dead = others[-1]
+        dead.cut_power()
+        while not await is_unreached(dead, one):
+            await asyncio.sleep(0.05)
+        async with asyncio.timeout(10):
+            assert await drain(one) is None
+            assert "the cluster the majority" in await drain(two)
+
+    play(script, founders=5, spares=0)
 
 
 @pytest.mark.slow

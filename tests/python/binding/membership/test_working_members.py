@@ -163,7 +163,7 @@ async def test_the_figure_does_not_flicker_under_full_load(tmp_path):
 
 
 @pytest.mark.slow
-async def test_of_two_voters_that_cannot_talk_only_one_counts_and_a_drain_fails(tmp_path, capsys):
+async def test_of_two_voters_that_cannot_talk_only_one_counts_and_a_drain_waits(tmp_path, capsys):
     typed, nodes = Typed(capsys), {}
 
     async def start(number, listen=None):
@@ -190,7 +190,7 @@ async def test_of_two_voters_that_cannot_talk_only_one_counts_and_a_drain_fails(
                 "node 3 does not count toward fault tolerance: it has no connection to node 2",
             )
             assert why in await typed("status", *asked)
-            assert why in await typed("drain", *asked, status=ExitStatus.REFUSED)
+            assert why in await typed("drain", *asked, "--timeout", "0.5", status=ExitStatus.TIMED_OUT)
             await typed("drain", *asked, "--cancel")
             refusal = await typed("remove", "1", *asked, status=ExitStatus.REFUSED)
             assert "node 3" in refusal

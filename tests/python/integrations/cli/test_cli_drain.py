@@ -26,3 +26,10 @@ def test_a_drain_fails_if_its_node_stays_away(monkeypatch):
     monkeypatch.setattr(_drain, "_TAKEOVER_S", 0)
     with pytest.raises(CommandError, match="connect"):
         drain(WAITING, AWAY)
+
+
+def test_a_long_drain_says_once_what_it_waits_for(monkeypatch, capsys):
+    monkeypatch.setattr(_drain, "_NOTICE_AFTER_S", 0)
+    cut_off = WAITING | {"detail": "node 3 has no connection to node 2"}
+    assert drain(cut_off, cut_off, WAITING | {"finished": True}) == ExitStatus.OK
+    assert capsys.readouterr().err.count(cut_off["detail"]) == 1
