@@ -45,6 +45,8 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+  # A new pod has a new IP address, but DNS may return the old one for 30 s. Until then, it may miss the next new pod.
+  minReadySeconds: 30
   # Volumes outlive their pods: you may have to scale to 0, for example to recover from a lost quorum.
   persistentVolumeClaimRetentionPolicy:
     whenScaled: Retain
@@ -120,6 +122,7 @@ spec:
           lifecycle:
             # The Service still sends requests for a moment after the pod has begun to terminate.
             # Then other pods take this pod's votes, and its copies of groups. A failure shows as FailedPreStopHook.
+            # It waits while the other pods cannot reach each other: evictions ignore minReadySeconds.
             # The drain dials the pod's name, because a TLS certificate does not contain its IP address.
             preStop:
               exec:

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from tests import python_path
 from tests.deployments.builds import THIS_RELEASE
+from tests.deployments.name_server import NameServer
 
 SUBNET = ipaddress.ip_network("10.0.0.0/24")
 BRIDGE = "bridge0"
@@ -123,12 +124,13 @@ class Machine:
 
 
 class Network:
-    """Owns the machines' IP addresses, and their hosts files, which stand in for DNS."""
+    """Owns the machines' IP addresses, and their names. Hosts files stand in for DNS, until it has name servers."""
 
     def __init__(self, folder: pathlib.Path) -> None:
         self.addresses: dict[Machine, str] = {}
         self._records: dict[str, list[str]] = {}
         """The IP addresses to which each name resolves."""
+        self._name_servers: list[NameServer] = []
         self._folder = folder
         self._unused_addresses = SUBNET.hosts()
         ip(f"link add {BRIDGE} type bridge")
@@ -152,6 +154,23 @@ class Network:
     def publish(self, name: str, machines: Iterable[Machine]) -> None:
         """Make a name resolve to the current addresses of these machines."""
         self._records[name] = [self.addresses[machine] for machine in machines]
+        if not self._name_servers:
+            self._write_hosts_files()
+
+    def add_name_server(self, *, cache_s: int = 0) -> NameServer:
+        """Make the existing machines resolve names through DNS. They ask the servers in the order of these calls."""
+        address = self.new_address()
+        ip(f"address add {address}/{SUBNET.prefixlen} dev {BRIDGE}")
+        self._name_servers.append(NameServer(address, self._records, cache_s))
+        for machine in self.addresses:
+            machine.write("/etc/hosts", "127.0.0.1 localhost\n")
+            machine.write("/etc/nsswitch.conf", "hosts: files dns\n")
+            machine.write("/etc/resolv.conf", "".join(f"nameserver {one.address}\n" for one in self._name_servers))
+            mount = ["mount", "--bind", machine.path("/etc/resolv.conf"), "/etc/resolv.conf"]
+            subprocess.run([*machine.enter, *mount], check=True)
+        return self._name_servers[-1]
+
+    def _write_hosts_files(self) -> None:
         lines = [f"{address} {host}\n" for host, addresses in self._records.items() for address in addresses]
         text = "127.0.0.1 localhost\n" + "".join(lines)
         for machine in self.addresses:
@@ -184,4 +203,6 @@ class Network:
     async def close(self) -> None:
         for machine in self.addresses:
             await machine.close()
+        for name_server in self._name_servers:
+            name_server.close()
         ip(f"link delete {BRIDGE}")

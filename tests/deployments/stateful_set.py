@@ -34,8 +34,7 @@ class Pod:
         (self._container,) = self._template["containers"]
         self._process: asyncio.subprocess.Process | None = None
         self._package = THIS_RELEASE
-        port = container_port(self._container, self._container["readinessProbe"]["httpGet"]["port"])
-        self.backend = Backend(self.name, f"http://{network.addresses[self.machine]}:{port}")
+        self.backend = Backend(self.name, self._url())
 
     @property
     def variables(self) -> dict[str, str]:
@@ -52,6 +51,12 @@ class Pod:
         self._process = await self.machine.start(command, self.variables, package=package)
         self._balancer.add(self.backend, self._probe("readinessProbe"))
 
+    def change_address(self) -> None:
+        """Give the terminated pod a new IP address, and publish that under its name."""
+        self._network.move({self.machine: self._network.new_address()})
+        self._network.publish(self.machine.hostname, [self.machine])
+        self.backend.url = self._url()
+
     async def is_alive(self) -> bool:
         probe = self._probe("livenessProbe")
         return (await self.backend.request("GET", probe.path, timeout_s=probe.timeout_s)).status == 200
@@ -67,6 +72,10 @@ class Pod:
             self._process.terminate()
             assert await self._process.wait() == 0, self.name
         self._process = None
+
+    def _url(self) -> str:
+        port = container_port(self._container, self._container["readinessProbe"]["httpGet"]["port"])
+        return f"http://{self._network.addresses[self.machine]}:{port}"
 
     def _probe(self, kind: str) -> Probe:
         probe = self._container[kind]
