@@ -51,6 +51,12 @@ def test_a_usage_error_or_a_removal_prevents_a_restart() -> None:
     assert set(map(int, unit["RestartPreventExitStatus"].split())) == {Status.USAGE, Status.REMOVED}
 
 
+def test_the_production_guides_service_stops_before_the_network() -> None:
+    unit = configparser.ConfigParser(interpolation=None)
+    unit.read_string(*blocks("docs/guide/production.md#start-the-service", "ini"))
+    assert "network.target" in unit["Unit"]["After"].split()
+
+
 def test_the_stop_timeout_allows_a_clean_shutdown() -> None:
     assert int(service()["TimeoutStopSec"]) > 2 * (DRAIN_S + aioraft.Config().close_timeout)
 
