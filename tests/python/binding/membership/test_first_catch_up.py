@@ -70,7 +70,7 @@ async def test_a_stale_read_needs_the_cluster_only_until_the_first_catch_up(tmp_
         await write(cluster.nodes[0])
         new = await add_unreachable_member(cluster)
         for _ in range(2):
-            with pytest.raises(aioraft.ReadTimeoutError, match="caught up|no leader"):
+            with pytest.raises(aioraft.ReadTimeoutError, match=r"caught up|no leader"):
                 await has_write(new)
             new = await cluster.restart(2)
 
