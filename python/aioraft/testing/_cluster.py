@@ -509,8 +509,7 @@ class Cluster(Generic[R]):
 
     async def _wait_for_agreement(self) -> int:
         while True:
-            barriers = (node.read_barrier(timeout=None) for node in self._nodes.values())
-            results = await asyncio.gather(*barriers, return_exceptions=True)
+            results = await asyncio.gather(*map(_catch_up, self._nodes.values()), return_exceptions=True)
             running = [node for node, result in zip(self._nodes.values(), results, strict=True) if _is_running(result)]
             status = [node.status() for node in running]
             if not running:
@@ -531,8 +530,13 @@ def reserved_port() -> socket.socket:
     return port
 
 
+async def _catch_up(node: Node[R]) -> int:
+    """Like `read_barrier`, but also on a node that has diverged, which would make that call wait for its repair."""
+    return await node._log.barrier(None)
+
+
 def _is_running(result: int | BaseException) -> bool:
-    """Whether a node is running, given the result of its `read_barrier`."""
+    """Whether a node is running, given the result of `_catch_up`."""
     if isinstance(result, BaseException) and not isinstance(result, (NodeClosedError, FatalError)):
         raise result
     return not isinstance(result, BaseException)
@@ -542,7 +546,7 @@ async def _wait_until_leads(node: Node[R]) -> Node[R]:
     with contextlib.suppress(NodeClosedError, FatalError):
         async for term in node.leading():
             async with term:
-                await node.read_barrier(timeout=None)  # a majority answers
+                await _catch_up(node)  # a majority answers
                 return node
     # A closed node does not lead: wait for the others.
     never: asyncio.Future[Node[R]] = asyncio.get_running_loop().create_future()

@@ -24,8 +24,14 @@ pytestmark = [
 ]
 
 SCHEMA = {"1": "CREATE TABLE bill (amount INTEGER CHECK (amount < 100))"}
-FOUND_S = 60
+FOUND_S = 45
 """More than the row checks need to find a difference."""
+INTERVAL_S = 100
+
+
+@pytest.fixture(autouse=True)
+def short_interval(monkeypatch):
+    monkeypatch.setattr(_release_repair, "_INTERVAL_S", INTERVAL_S)
 
 
 def on_release(minor):
@@ -88,7 +94,7 @@ async def test_the_minority_takes_the_majoritys_rows_at_a_bounded_rate_and_stays
         await bill(cluster.nodes[0], 1)
         await stay_ready(cluster, FOUND_S)
         assert amounts(cluster)[0] == [40, 51]
-        await asyncio.sleep(_release_repair._INTERVAL_S)
+        await asyncio.sleep(INTERVAL_S)
         assert amounts(cluster) == [[40, 41]] * 3
         assert len(repairs(caplog)) == 2
 
@@ -105,9 +111,9 @@ async def test_a_difference_that_is_found_after_the_rollout_is_repaired_and_a_la
         assert amounts(cluster) == [[40]] * 3
         assert not any(node.status().difference for node in cluster.nodes)
 
-        tamper(tmp_path / "1", "UPDATE bill SET amount = 7")
+        tamper(tmp_path / "node-1", "UPDATE bill SET amount = 7")
         await bill(cluster.nodes[1])
-        await asyncio.sleep(_release_repair._INTERVAL_S)
+        await asyncio.sleep(INTERVAL_S)
         assert amounts(cluster)[0] == [7, 50]
         assert "diverged" in await why_not_ready(cluster.nodes[0])
 
@@ -116,7 +122,7 @@ async def test_a_difference_from_before_the_releases_were_mixed_needs_the_operat
     async with started(tmp_path, OLD, OLD, OLD, NEW) as cluster:
         await bill(cluster.nodes[0])
         await cluster.wait_agreement()
-        tamper(tmp_path / "1", "UPDATE bill SET amount = 7")
+        tamper(tmp_path / "node-1", "UPDATE bill SET amount = 7")
         await until(lambda: all(node.status().difference for node in cluster.nodes), "the difference")
         await cluster.restart(3)
         await asyncio.sleep(FOUND_S)
@@ -132,7 +138,7 @@ async def test_the_leader_is_the_source_only_if_all_voters_are_connected_and_no_
         await cluster.nodes[2].aclose()
         await asyncio.sleep(FOUND_S)
         assert cluster.nodes[1].status().difference
-        assert await connect(cluster.nodes[1]).fetch_value("SELECT * FROM bill") == 50
+        assert (await connect(cluster.nodes[1]).fetch_one("SELECT * FROM bill"))["amount"] == 50
         await cluster.restart(3)
         await stay_ready(cluster, 2 * FOUND_S)
         assert amounts(cluster) == [[40]] * 3
@@ -150,7 +156,7 @@ async def test_a_replica_that_has_applied_a_write_which_the_source_failed_is_kep
         await bill(cluster.nodes[0], 55)
         await stay_ready(cluster, FOUND_S)
         await cluster.restart(1)
-        await asyncio.sleep(_release_repair._INTERVAL_S)
+        await asyncio.sleep(INTERVAL_S)
         assert amounts(cluster) == [[95], [], []]
 
 

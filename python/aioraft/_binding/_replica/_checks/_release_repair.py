@@ -101,6 +101,8 @@ class ReleaseRepair:
             self._has_new_release = release != self._release
             self._suspects = {int(peer): index for peer, index in suspects.items()}
             self._failed_alone = set(failed_alone)
+        else:
+            self._store()
 
     # What the comparisons have found. Called inside `apply`.
 
