@@ -51,11 +51,16 @@ test-upgrade: former-package ## Build the former release from git, and test a ro
 # The tests build their network inside a namespace that has no other interface, and their processes end with it.
 # To test another release of aioraft, put the absolute path of its package into PYTHONPATH.
 test-deployments: ISOLATED = unshare --net --pid --fork --kill-child --mount-proc $(if $(filter-out 0,$(shell id -u)),--map-root-user)
-test-deployments: former-package ## Roll builds out and back on the machines of the production guide, and on the pods of the Kubernetes example
+test-deployments: former-package .tools/sqlite/3.40 .tools/sqlite/3.54 ## Roll builds out and back on the machines of the production guide, and on the pods of the Kubernetes example
 	@command -v ip >/dev/null && command -v openssl >/dev/null || \
 		{ apt-get update -qq && apt-get install -y -qq --no-install-recommends iproute2 openssl >&2; } || \
 		{ echo "install iproute2 and OpenSSL 3: these tests need the commands ip and openssl on PATH" >&2; exit 1; }
 	AIORAFT_FORMER=$(FORMER_PACKAGE) $(ISOLATED) $(BIN)/python -m pytest $(or $(ARGS),tests/deployments)
+
+# Two releases of SQLite that round differently, as two base images would have.
+.tools/sqlite/%:
+	@command -v micromamba >/dev/null || { echo "put micromamba on PATH: it installs SQLite $* for these tests" >&2; exit 1; }
+	micromamba create -q -y -p $(CURDIR)/$@ --override-channels -c conda-forge libsqlite=$*
 
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
 # It begins as a copy of ours without aioraft's own crates, and gets the demo's profile, so that little else is compiled.

@@ -77,6 +77,37 @@ def with_objects(state_machine: type[aioraft.StateMachine[Any]] | None = None) -
     return app
 
 
+def with_till(factor: int) -> FastAPI:
+    """Builds with different factors diverge at the first order, although a command's code is all that differs."""
+
+    class Till(aioraft.Replicated):
+        orders: aioraft.Table[str, str]
+        total: int = 0
+
+        @aioraft.command
+        def put(self, key: str, value: str) -> None:
+            self.total += factor * (key not in self.orders)
+            self.orders[key] = value
+
+        @aioraft.query
+        def get(self, key: str) -> str | None:
+            return self.orders.get(key)
+
+        @aioraft.query
+        def is_balanced(self) -> bool:
+            return self.total == len(self.orders)
+
+    till = Till()
+    app = _make_app(aioraft.Node.from_env(objects={"till": till}))
+    _add_store(app, "orders", till.put, till.get)
+
+    @app.get("/balanced")
+    async def balanced() -> str:
+        return str(await till.is_balanced())
+
+    return app
+
+
 def with_state_machine(state_machine: type[Stock]) -> FastAPI:
     node = aioraft.Node.from_env(state_machine=state_machine)
     app = _make_app(node)
@@ -97,6 +128,10 @@ def with_database(*migrations: str) -> FastAPI:
     @app.post("/count/{limit}")
     async def count(limit: int) -> None:
         await db.execute(SLOW_WRITE, [limit], recursive=True, timeout=60)
+
+    @app.post("/halve/{key}/{price}")
+    async def halve(key: str, price: float) -> None:
+        await db.execute("REPLACE INTO parcel (key, value) VALUES (?, round(? * 0.5, 2))", [key, price])
 
     return app
 

@@ -21,6 +21,14 @@ class Build:
     stores: set[str]
     """The stores to which the clients of this build write."""
     package: str = THIS_RELEASE
+    sqlite: str | None = None
+    """The release of SQLite, which `make test-deployments` installs; None for the system's."""
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """What the build's base image adds to the environment."""
+        library = pathlib.Path(__file__).parents[2] / f".tools/sqlite/{self.sqlite}/lib/libsqlite3.so"
+        return {} if self.sqlite is None else {"LD_PRELOAD": str(library.resolve(strict=True))}
 
     def on_previous_release(self) -> Build:
         return dataclasses.replace(self, package=PREVIOUS_RELEASE)
@@ -36,7 +44,12 @@ UNUSED_STATE_MACHINE = Build("with_state_machine(Stock)", {"locks"})
 STATE_MACHINE = Build("with_state_machine(Stock)", {"locks", "stock"})
 NEW_VERSION = Build("with_state_machine(ReservingStock)", {"locks", "stock", "reservations"})
 
+TILL = Build("with_till(factor=1)", {"locks", "orders"})
+INFLATING_TILL = Build("with_till(factor=100)", {"locks", "orders"})
+
 DATABASE = Build("with_database('001_parcels')", {"locks", "parcels"})
 NEW_MIGRATION = Build("with_database('001_parcels', '002_labels')", {"locks", "parcels", "labels"})
+OLD_SQLITE = dataclasses.replace(DATABASE, sqlite="3.40")
+NEW_SQLITE = dataclasses.replace(DATABASE, sqlite="3.54")
 MIGRATION_FAILS_ON_REAL_DATA = Build("with_database('001_parcels', '002_fails_on_real_data')", {"locks", "parcels"})
 MIGRATION_FAILS_ANYWHERE = Build("with_database('001_parcels', '002_fails_anywhere')", {"locks", "parcels"})

@@ -48,7 +48,7 @@ class Service:
         self.state_directory.mkdir(parents=True, exist_ok=True)
         self._main_process = await self.machine.start(
             [str(self.machine.path(program)), application, *options],
-            guide.parse_variables(self.machine.path(guide.UNIT["EnvironmentFile"]).read_text()),
+            guide.parse_variables(self.machine.path(guide.UNIT["EnvironmentFile"]).read_text()) | build.variables,
             directory=directory,
             package=build.package,
         )

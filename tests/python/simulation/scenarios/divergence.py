@@ -1,5 +1,6 @@
 """SQLite replicas with different page sizes compare their rows under faults, and raise no alarm. Then another program
-changes, deletes and adds a row on one node. Every node names that table, until the row is corrected.
+changes, deletes and adds a row on one node. Every node names that table, and only that node is quarantined, until the
+row is corrected.
 """
 
 import asyncio
@@ -73,9 +74,12 @@ def run(seed):
     async def change(victim, statement, expected):
         with contextlib.closing(sqlite3.connect(pathlib.Path(victim.data_dir, "state-machine", "state.sqlite3"))) as db:
             db.executescript(statement)
+        writer = next(machine for machine in machines() if machine is not victim)
         for _ in range(12):
-            await victim.call(lambda node: node.propose(b"0"))
+            await writer.call(lambda node: node.propose(b"0"))
             await asyncio.sleep(5)
+        quarantined = [machine for machine in machines() if machine.node.status().machine.readiness_trouble]
+        assert quarantined == ([victim] if expected else []), f"{quarantined} are quarantined after {statement}"
         for one, other in itertools.permutations(machines(), 2):
             shown = one.node.status().difference or ""
             if expected and victim in (one, other):
