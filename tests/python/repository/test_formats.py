@@ -166,6 +166,16 @@ async def test_a_whole_cluster_of_an_earlier_release_keeps_everything(
 
 
 @pytest.mark.slow
+@pytest.mark.asyncio
+async def test_c14_a_member_of_an_earlier_release_answers_stale_reads_without_a_quorum(tmp_path: pathlib.Path) -> None:
+    folder, expected = unpacked(make_archive.HERE / "cluster-7-0.6.0.tar.gz", tmp_path)
+    with reserved_addresses(3) as addresses:
+        member = cluster_archive.Member(1, addresses, folder, expected["format"])
+        async with member.node:
+            assert await member.objects["hits"].value(stale=True) > 0
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["log", "snapshot"])
 @pytest.mark.asyncio
 async def test_r3_the_first_job_of_a_group_raises_the_format_of_each_copy(

@@ -62,6 +62,13 @@ async def test_m8_a_backup_that_is_restored_on_every_machine_makes_one_cluster_a
     assert all(isinstance(it, aioraft.ConfigError) and "on one machine only" in str(it) for it in errors)
 
 
+@pytest.mark.slow
+async def test_c14_a_restored_directory_is_readable_before_its_first_election(restore, members):
+    async with node_of(1, members, restore(1)) as node:
+        assert await node.objects["seats"].get("1", stale=True) == b"ann"
+        assert node._core.readable_from == 0
+
+
 async def test_m8_it_asks_until_it_has_first_served_and_not_afterwards(restore, members, tmp_path):
     folder = restore(1)
     async with node_of(2, {2: members[2]}, None) as other:

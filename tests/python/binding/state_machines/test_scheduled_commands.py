@@ -62,6 +62,15 @@ async def test_the_command_comes_at_its_time_as_an_ordinary_one(way, tmp_path):
 
 
 @pytest.mark.asyncio
+async def test_the_schedule_of_a_new_member_requests_no_read_barrier():
+    async with Cluster(1, Reminders) as cluster:
+        learner = await cluster.add()
+        await cluster.nodes[0].propose(b"1000")
+        await until(lambda: learner.state_machine.due, "it has caught up")
+        assert learner.metrics().reads.answered == 0
+
+
+@pytest.mark.asyncio
 async def test_it_is_not_early_while_other_entries_move_the_time():
     async with Cluster(3, Reminders) as cluster:
         leader = await cluster.leader()
