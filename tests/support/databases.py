@@ -128,6 +128,26 @@ async def connected(migrations=ACCOUNTS):
         yield connect(cluster.nodes[0], migrations=migrations)
 
 
+def on_release(minor):
+    """Return a `Database` whose SQLite claims the release 3.`minor`, and whose `abs` adds `minor`."""
+
+    def apply(self, entry):
+        self.db.create_function("abs", 1, lambda number: number + minor, deterministic=True)
+        return Database.apply(self, entry)
+
+    def database_of(self):
+        store = Database._aioraft_database(self)
+        store.release = f"3.{minor}.0"
+        return store
+
+    kind = type("OnRelease", (Database,), {})
+    # `Database` refuses a subclass that defines these.
+    kind.apply = apply
+    kind._aioraft_database = database_of
+    kind.comparable_state = lambda _: None
+    return kind
+
+
 def tamper(folder, script):
     """Change the only database below `folder`, as another program would."""
     (path,) = pathlib.Path(folder).rglob("state.sqlite3")

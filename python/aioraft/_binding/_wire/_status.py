@@ -172,8 +172,8 @@ class MachineStatus:
     schedule_trouble: str | None
     """Why a scheduled command fails on this node or a connected member, in one sentence; None if none does."""
     readiness_trouble: str | None = None
-    """Why `/readyz` fails on this node although it has caught up: its `apply` raised an undeclared exception for an
-    entry that a majority applied successfully. None otherwise."""
+    """Why `/readyz` fails on this node although it has caught up: its state differs from that of a majority that
+    agrees. None otherwise."""
     sqlite_releases: dict[int, str] = dataclasses.field(default_factory=dict[int, str], hash=False)
     """For a state in SQLite: the release on this node and on each connected member, by member ID."""
     snapshot_trouble: str | None = None
@@ -251,7 +251,8 @@ class Status:
     """Why the others cannot connect to this node, in one sentence. None if a peer has connected, or if the reason
     is unknown."""
     difference: str | None = None
-    """Which part of the state has diverged on another node, in one sentence; None if no divergence is known."""
+    """Which part of the state differs on another node, which replicas agree, and how to repair the others; None if no
+    divergence is known."""
     certificates_expire: int | None = None
     """When the first of this node's certificates expires, in seconds since 1970; None without TLS."""
     certificates_trouble: str | None = None

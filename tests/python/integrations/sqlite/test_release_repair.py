@@ -10,9 +10,9 @@ import aioraft
 from aioraft._binding._replica._checks import _release_repair
 from aioraft._binding._replica._checks._apply_failures import History, Verdict, compare_histories, may_have_failed_alone
 from aioraft._web._report import why_not_ready
-from aioraft.sqlite import Database, connect
+from aioraft.sqlite import connect
 from aioraft.testing import Cluster
-from tests.support.databases import tamper
+from tests.support.databases import on_release, tamper
 from tests.support.deployments import builds
 from tests.support.waiting import until
 
@@ -32,26 +32,6 @@ INTERVAL_S = 100
 @pytest.fixture(autouse=True)
 def short_interval(monkeypatch):
     monkeypatch.setattr(_release_repair, "_INTERVAL_S", INTERVAL_S)
-
-
-def on_release(minor):
-    """Return a `Database` whose SQLite claims the release 3.`minor`, and whose `abs` adds `minor`."""
-
-    def apply(self, entry):
-        self.db.create_function("abs", 1, lambda number: number + minor, deterministic=True)
-        return Database.apply(self, entry)
-
-    def database_of(self):
-        store = Database._aioraft_database(self)
-        store.release = f"3.{minor}.0"
-        return store
-
-    kind = type("OnRelease", (Database,), {})
-    # `Database` refuses a subclass that defines these.
-    kind.apply = apply
-    kind._aioraft_database = database_of
-    kind.comparable_state = lambda _: None
-    return kind
 
 
 OLD, NEW, NEWEST = map(on_release, (40, 50, 60))
