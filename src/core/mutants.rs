@@ -323,12 +323,14 @@ pub enum Mutant {
     OverlookClones,
     /// A node starts although its log ends before the position that its guard has recorded as durable (rule D3).
     IgnoreGuard,
+    /// A node sends a damaged snapshot again and again, instead of replacing it (rule D11).
+    ResendDamagedSnapshot,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 149] = [
+    pub const ALL: [Self; 150] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -478,6 +480,7 @@ impl Mutant {
         Self::OverlookPartialPartitions,
         Self::OverlookClones,
         Self::IgnoreGuard,
+        Self::ResendDamagedSnapshot,
     ];
 }
 

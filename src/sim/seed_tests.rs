@@ -452,6 +452,24 @@ fn d3_a_node_with_damaged_files_stops_and_spreads_no_wrong_data() {
 }
 
 #[test]
+fn d11_a_cluster_heals_after_the_snapshots_of_running_nodes_were_damaged() {
+    let with_damage = || (1..).map(Plan::new).filter(|plan| plan.has_replaceable_damage);
+    let total = parking_lot::Mutex::new(RunFigures::default());
+    on_all_processors(with_damage().take(rounds(3, 300)), |plan| {
+        let outcome = run(&plan, false);
+        assert!(outcome.violation.is_none(), "seed {}: {:?}", plan.seed, outcome.violation);
+        total.lock().add(&outcome.figures);
+    });
+    assert!(total.lock().damaged_transfers > 0, "{}", total.lock());
+    set_mutant(Some(Mutant::ResendDamagedSnapshot));
+    let plans = with_damage().take_while(|plan| plan.seed <= SEEDS_PER_MUTANT);
+    let found =
+        plans.filter(|plan| !plan.uses_tools && !plan.checks_replays).find_map(|plan| run(&plan, false).violation);
+    set_mutant(None);
+    assert!(found.is_some(), "a follower that never catches up goes unnoticed");
+}
+
+#[test]
 fn a1_a2_a_point_in_time_backup_has_the_state_that_replicas_had_then() {
     let with_retention = || (1..).map(Plan::new).filter(|plan| plan.tuning.retention.is_some());
     let total = parking_lot::Mutex::new(RunFigures::default());

@@ -131,6 +131,11 @@ pub trait LogWriter: Send {
     /// is due, or `None` if none is due before the next write.
     fn maintain(&mut self) -> Result<Option<Duration>, StorageError>;
 
+    /// Takes the snapshots that the log names, and whose files [`Self::maintain`] has not found (rule D11).
+    fn take_missing_snapshots(&mut self) -> Vec<snapshot::SnapshotName> {
+        Vec::new()
+    }
+
     /// Drops the writer without a final write, so that the files stay as a kill leaves them. Used if the node stops
     /// because of a fault: the node's earlier writes may have caused the fault.
     fn abandon(self: Box<Self>);

@@ -7,6 +7,7 @@ mod admin;
 mod data_dir;
 mod restores;
 mod round;
+mod verifications;
 
 use std::hash::Hash;
 use std::net::SocketAddr;
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 use self::admin::BackupFiles;
 use self::data_dir::DataDir;
 use self::restores::PendingRestores;
+use self::verifications::Verifications;
 use super::captures::{Captures, describe_error};
 use super::clock;
 use super::faults::FaultFilter;
@@ -187,6 +189,7 @@ struct Driver {
     incoming: Incoming,
     app_channels: AppChannels,
     pending_restores: PendingRestores,
+    verifications: Verifications,
     wake: Arc<Notify>,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter,
@@ -253,6 +256,7 @@ impl Driver {
         }
         let captures =
             Captures::new(options.id, snapshots.clone(), Box::new(DriverWaker(wake.clone())), options.dispatch.clone());
+        let verifications = Verifications::new(snapshots.clone(), wake.clone());
         let started_at = Instant::now();
         let mut driver = Self {
             id: options.id,
@@ -275,6 +279,7 @@ impl Driver {
             },
             app_channels,
             pending_restores: PendingRestores::new(),
+            verifications,
             wake,
             log_limiter: LogLimiter::default(),
             backup_files: BackupFiles::default(),
@@ -406,11 +411,7 @@ impl Driver {
             Err(error) => {
                 let error = describe_error(&error);
                 if self.may_log(("snapshot", &error)) {
-                    tracing::error!(
-                        node = self.id,
-                        peer,
-                        "the snapshot that node {peer} needs cannot be read: {error}"
-                    );
+                    tracing::warn!(node = self.id, peer, "the snapshot that node {peer} needs cannot be read: {error}");
                 }
                 self.node.handle_snapshot_sent(peer, group, false);
             }
@@ -492,6 +493,7 @@ impl Driver {
         while !self.data.have_writers_ended() && Instant::now() < deadline {
             let _ = tokio::time::timeout(Duration::from_millis(5), self.wake.notified()).await;
         }
+        let _ = tokio::time::timeout_at(deadline, self.verifications.cancel()).await;
         let removed = async { while self.data.removals.join_next().await.is_some() {} };
         let _ = tokio::time::timeout_at(deadline, removed).await;
     }

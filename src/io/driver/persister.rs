@@ -13,6 +13,7 @@ use crate::app_channel::measures::Histogram;
 use crate::monitor::Monitor;
 use crate::mutants::{self, Mutant};
 use crate::node::{DurableWrites, WriteTask};
+use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
 use crate::system::descriptors;
 use crate::system::panics::message_of;
@@ -24,6 +25,8 @@ pub struct PersistReport {
     pub durable: DurableWrites,
     /// The error with which the log failed. After it, nothing is reported as durable any more.
     pub failure: Option<StorageError>,
+    /// The snapshots that the log names, and whose files were not found.
+    pub missing_snapshots: Vec<SnapshotName>,
     /// The log's statistics after the last write.
     pub figures: LogStats,
     /// The durations of all fsyncs since the start.
@@ -141,6 +144,7 @@ fn run(mut writer: Box<dyn LogWriter>, shared: &PersisterState) {
         *shared.busy_since.lock() = Some(Instant::now());
         let outcome = write_and_maintain(writer.as_mut(), tasks, shared);
         report_shortage(writer.as_ref(), shared);
+        report_missing_snapshots(writer.as_mut(), shared);
         *shared.busy_since.lock() = None;
         match outcome {
             Ok(next) => maintenance_in = next,
@@ -188,6 +192,14 @@ fn report_shortage(writer: &dyn LogWriter, shared: &PersisterState) {
     if figures.compaction_requests > report.figures.compaction_requests {
         report.figures = figures;
         drop(report);
+        shared.driver.notify_one();
+    }
+}
+
+fn report_missing_snapshots(writer: &mut dyn LogWriter, shared: &PersisterState) {
+    let missing = writer.take_missing_snapshots();
+    if !missing.is_empty() {
+        shared.report.lock().missing_snapshots = missing;
         shared.driver.notify_one();
     }
 }

@@ -10,6 +10,7 @@
 //! | `part_file`, `buffered_writer` | the incomplete file of a writer or receiver, and the writes to it |
 //! | `space` | how much of the disk they may take |
 //! | `complete_file`, `piece_reader` | a complete file, and how it is read piece by piece |
+//! | `verify` | checks a file against its name |
 //! | `view` | reads the files of a data directory without changing them |
 //! | [`backup`] | backups: snapshots in one file outside of a data directory |
 //! | `conformance`, `tests` | tests that the stores on disk and in memory must both pass; all other tests |
@@ -25,6 +26,7 @@ mod piece_reader;
 mod receiver;
 mod space;
 mod store;
+mod verify;
 mod view;
 mod writer;
 
@@ -42,9 +44,10 @@ pub(crate) use self::folder::{DiskFolder, MemoryFolder};
 #[cfg(fuzzing)]
 pub use self::fuzzing::parse_anything;
 pub use self::store::FolderStore;
+pub use self::verify::find_damage;
 pub use self::view::{FileState, FileView, SnapshotsView, view};
 
 /// The name of a snapshot's complete file.
-pub(super) fn complete_file_name(name: SnapshotName) -> std::ffi::OsString {
+pub fn complete_file_name(name: SnapshotName) -> std::ffi::OsString {
     file_name::FileName::Complete(name).to_string().into()
 }

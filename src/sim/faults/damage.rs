@@ -137,7 +137,7 @@ fn synced_commit(disk: &Disk) -> Option<u64> {
 
 /// Damages a file within its first `synced_bytes`. Returns the offset at which the damage begins, or `None` if earlier
 /// damage has left nothing of the file.
-fn apply(damage: Damage, path: &Path, synced_bytes: usize, rng: &mut Rng) -> io::Result<Option<usize>> {
+pub(super) fn apply(damage: Damage, path: &Path, synced_bytes: usize, rng: &mut Rng) -> io::Result<Option<usize>> {
     let mut contents = fs::read(path)?;
     let end = synced_bytes.min(contents.len());
     if end == 0 {

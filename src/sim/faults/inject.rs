@@ -121,6 +121,8 @@ impl World {
                 self.machines[machine].clock.shift_wall(by);
             }
             Fault::Damage { target, file, damage, down } => self.damage_file(target, file, damage, down),
+            Fault::DamageSnapshots { machine, damage } => self.damage_snapshots(machine, damage),
+            Fault::TakeSnapshots { machine } => self.request_snapshots(machine),
             Fault::Wipe { target, down } => self.replace_disk(target, StorageImage::default(), down),
             Fault::RollBack { target, copied, down } => self.roll_back(number, target, copied, down),
             Fault::Clone { target, copied, lasts } => self.run_clone(number, target, copied, lasts),

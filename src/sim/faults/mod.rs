@@ -11,11 +11,13 @@
 //! | `clones` | two clones of one node that different peers admit |
 //! | `other_clusters` | a lost first disk, and an unrelated cluster at the addresses of clients |
 //! | `damage` | synced data that is damaged on a minority of the machines |
+//! | `damaged_snapshots` | damaged snapshots that running nodes must replace |
 //! | `slow_moves` | groups that are slow to move while machines are shut down |
 
 pub(super) mod addresses;
 pub(super) mod clones;
 mod damage;
+mod damaged_snapshots;
 mod duplicates;
 pub(super) mod gray_failures;
 mod inject;

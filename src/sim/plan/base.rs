@@ -81,6 +81,7 @@ impl Plan {
             detects_process_ends: false,
             sees_exits: false,
             checks_replays: false,
+            has_replaceable_damage: false,
             applies_in_steps: false,
             fails_replicas: false,
             has_node_sessions: false,

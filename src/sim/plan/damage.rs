@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::faults::{Damage, DamagedFile, Fault, Target, scheduled};
 use super::{FAULTS_END_AT, Plan, pick};
-use crate::world::clock::{MS, SECOND};
+use crate::world::clock::{MS, SECOND, Time};
 
 impl Plan {
     /// Makes this a run in which files are damaged. It keeps a few of the common faults.
@@ -32,6 +32,44 @@ impl Plan {
         self.faults.truncate(8);
         for _ in 0..rng.u32(3..8) {
             self.draw_damaged_file(rng);
+        }
+    }
+
+    /// Makes this a run in which the snapshots of running nodes are damaged (`faults::damaged_snapshots`).
+    pub(super) fn draw_damaged_snapshots(&mut self, rng: &mut Rng) {
+        self.has_replaceable_damage = true;
+        (self.clients, self.think_time) = (2, 150 * MS);
+        self.padding = *pick(rng, &[0, 100]);
+        // In most runs, no regular snapshot replaces a damaged one by chance.
+        self.take_snapshots_every(*pick(rng, &[100, u64::MAX, u64::MAX]));
+        self.takes_metadata_snapshots = rng.u32(0..3) == 0;
+        self.has_durable_state = self.takes_metadata_snapshots || rng.u32(0..4) == 0;
+        self.groups = *pick(rng, &[0, 2]);
+        self.uses_tools = rng.u32(0..3) == 0;
+        self.checks_replays = rng.bool();
+        self.faults.clear();
+        for at in [8 * SECOND, 21 * SECOND, 34 * SECOND] {
+            self.draw_damaged_catch_up(at, rng);
+        }
+    }
+
+    /// Isolates one node, while the others compact their logs and their snapshots are damaged. If closing nodes verify
+    /// their snapshots, one of the others may close then.
+    fn draw_damaged_catch_up(&mut self, at: Time, rng: &mut Rng) {
+        let lagging = rng.usize(0..self.nodes);
+        self.faults.push(scheduled(at, Fault::Isolate { target: Target::Machine(lagging), lasts: 6 * SECOND }));
+        for machine in (0..self.nodes).filter(|machine| *machine != lagging) {
+            self.faults.push(scheduled(at + 3 * SECOND, Fault::TakeSnapshots { machine }));
+            // The later damage strikes exports, replacements, and files that are being sent.
+            for after_ms in [rng.u64(5200..5900), rng.u64(6000..9000)] {
+                let damage = *pick(rng, &[Damage::FlipBit, Damage::Zero, Damage::Truncate, Damage::Delete]);
+                self.faults.push(scheduled(at + after_ms * MS, Fault::DamageSnapshots { machine, damage }));
+            }
+        }
+        if self.checks_replays {
+            let target = Target::Machine((lagging + 1) % self.nodes);
+            let close = Fault::Close { target, drain: 10 * SECOND, down: rng.u64(1..1000) * MS };
+            self.faults.push(scheduled(at + rng.u64(5900..7000) * MS, close));
         }
     }
 

@@ -12,7 +12,7 @@ use crate::world::clock::{MS, SECOND, Time};
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 48;
+pub const EDITION: u32 = 49;
 
 /// In most runs, all clients together make about this many calls per second, because more calls would leave less time
 /// for other seeds.
@@ -283,6 +283,9 @@ impl Plan {
             && plan.remotes > 0
         {
             plan.draw_foreign_clusters(&mut rng);
+        } else if let Some(mut rng) = rare(49, 0xf3, 20) {
+            plan = plain(*pick(&mut rng, &[3, 3, 5]));
+            plan.draw_damaged_snapshots(&mut rng);
         }
         if let Some(mut rng) = rare(47, 0xe2, 3) {
             plan.draw_remote_clocks(&mut rng);
@@ -368,6 +371,7 @@ mod tests {
         assert_eq!(drawn(46), 0x5390bb54e97a7db1);
         assert_eq!(drawn(47), 0xb21cfcff495d4dea);
         assert_eq!(drawn(48), 0xc0b8132e2b1c7453);
-        assert_eq!(EDITION, 48, "a new edition needs a line of its own here");
+        assert_eq!(drawn(49), 0x0);
+        assert_eq!(EDITION, 49, "a new edition needs a line of its own here");
     }
 }

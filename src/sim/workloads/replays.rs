@@ -19,7 +19,7 @@ impl World {
     /// At random, the application stores a check or takes a checkpoint, and an operator repairs one of the node's groups.
     pub(super) fn prepare_replay(&mut self, pid: ProcessId) {
         let [node, source] = [(); 2].map(|()| self.machines[self.rng.usize(0..self.plan.machines())].node);
-        let repairs = self.now < FAULTS_END_AT && self.rng.u32(0..12) == 0;
+        let repairs = self.now < FAULTS_END_AT && self.rng.u32(0..12) == 0 && !self.plan.has_replaceable_damage;
         let repair = self.with_process(pid, |world, process| {
             let Application { applied, state, unchecked, .. } = &process.application;
             let request = match world.rng.u32(0..4) {

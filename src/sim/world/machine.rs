@@ -61,6 +61,8 @@ pub struct MachineStorage {
     pub snapshot_directory: Option<Directory>,
     /// Whether a fault has damaged its log or one of its snapshots.
     pub is_damaged: bool,
+    /// Whether a fault has damaged snapshots that its node can replace. That is no reason for the node to stop.
+    pub had_replaceable_damage: bool,
     /// What a durable state machine has saved (rule D2).
     pub saved_state: Option<SavedState>,
     /// What it had saved at its last metadata snapshot (rule D5).
@@ -76,6 +78,11 @@ impl MachineStorage {
         std::fs::create_dir_all(directory.path()).expect("the simulated disks need room for their files");
         self.snapshots = Arc::new(FolderStore::without_log(Some(directory.path())));
         self.snapshot_directory = Some(directory);
+    }
+
+    /// Whether any fault has damaged one of its files.
+    pub fn was_ever_damaged(&self) -> bool {
+        self.is_damaged || self.had_replaceable_damage
     }
 
     /// Replaces everything that the machine stores.
@@ -118,6 +125,7 @@ impl Machine {
                 snapshots: OpenLog::in_memory().snapshots,
                 snapshot_directory: None,
                 is_damaged: false,
+                had_replaceable_damage: false,
                 saved_state: None,
                 synced_state: None,
                 copies: BTreeMap::new(),
@@ -308,6 +316,8 @@ pub struct ApplicationQueues {
     pub completions: Vec<ToApplication>,
     /// The application's snapshots that are complete or have failed.
     pub captured: Vec<(GroupId, u64, Result<SnapshotName, String>)>,
+    /// The snapshots whose files have been verified, each with its damage.
+    pub verified: Vec<(SnapshotName, Option<String>)>,
     /// The application's applied index, as of the last round.
     pub cursor: Arc<Cursor>,
     /// The results of clients' commands.

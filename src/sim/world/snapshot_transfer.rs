@@ -22,7 +22,8 @@ impl World {
         let pid = process.pid;
         let peer = message.to;
         let file = self.machines[pid.machine].storage.snapshots.open(name);
-        self.figures.damaged_transfers += u64::from(file.is_err() && self.machines[pid.machine].storage.is_damaged);
+        self.figures.damaged_transfers +=
+            u64::from(file.is_err() && self.machines[pid.machine].storage.was_ever_damaged());
         let target = self.snapshot_receiver(process, peer);
         // It has its own connection, so it can overtake appends.
         self.report(pid.machine, &MachineEvent::LinkDisturbed { one: process.id, other: peer });
@@ -75,7 +76,10 @@ impl World {
             let copy = match copy {
                 Ok(copy) => copy,
                 Err(error) => {
-                    assert!(self.machines[from.machine].storage.is_damaged, "an intact snapshot is refused: {error}");
+                    assert!(
+                        self.machines[from.machine].storage.was_ever_damaged(),
+                        "an intact snapshot is refused: {error}"
+                    );
                     self.figures.damaged_transfers += 1;
                     return false;
                 }

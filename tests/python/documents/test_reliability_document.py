@@ -40,7 +40,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     "a file is truncated, missing, or corrupted by flipped bits or zeros": (
         "test_a_damaged_directory_opens_without_data_loss_or_is_refused",
     ),
-    "the directory or a required file is deleted, moved or replaced while the node runs": (
+    "the directory or a required file other than a snapshot is deleted, moved or replaced while the node runs": (
         "test_an_idle_node_stops_when_its_directory_is_deleted",
         "test_a_busy_node_stops_when_its_directory_is_replaced_by_a_copy",
         "disk::directory_check_tests::d4_*",
@@ -156,6 +156,13 @@ TESTS: dict[str, tuple[str, ...]] = {
     "a snapshot file is corrupt": (
         "test_a_damaged_snapshot_is_not_restored",
         "snapshot::tests::damage::a_flipped_bit_anywhere_is_noticed",
+    ),
+    "a running node's snapshot file is corrupt, truncated or deleted": (
+        "test_d11_a_follower_catches_up_although_all_snapshots_are_damaged",
+        "test_d11_a_graceful_stop_replaces_damaged_snapshots",
+        "test_d11_a_deleted_snapshot_is_written_again_without_a_call",
+        "test_d11_the_snapshot_command_replaces_a_damaged_file",
+        "test_d11_a_backup_does_not_depend_on_an_earlier_file",
     ),
     "a node crashes while it takes, receives or installs a snapshot": (
         "test_a_node_killed_while_taking_a_snapshot_recovers",

@@ -11,7 +11,7 @@ use raft::eraftpb::ConfState;
 use raft::{ProgressState, StateRole};
 
 use super::retry_backoff_ticks;
-use crate::engine::main_loop::pending_calls::Waiter;
+use crate::engine::main_loop::pending_calls::{UnverifiedCall, Waiter};
 use crate::engine::{CallEnd, Effect, Engine, Failure, Fault, Token};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
@@ -51,6 +51,16 @@ impl Exports {
 
     pub fn file(&self) -> Option<SnapshotName> {
         self.file.as_ref().map(|(name, _)| *name)
+    }
+
+    /// Drops the export if it has this name, and returns whether it did. The next peer or backup causes a new one.
+    pub fn discard_file(&mut self, name: SnapshotName) -> bool {
+        if self.file.take_if(|(file, _)| *file == name).is_none() {
+            return false;
+        }
+        self.reserved_ticks = 0;
+        self.has_changed = true;
+        true
     }
 
     /// Whether no other snapshot may begin now.
@@ -96,17 +106,18 @@ impl Engine {
         if self.exports.is_none() || !self.are_snapshots_possible() {
             return self.handle_snapshot_call_from(token, index, deadline_ns);
         }
+        let call = Waiter { token, deadline_ns };
         match self.backup_file(index) {
-            Some(name) => self.effects.push(Effect::Ended(token, CallEnd::Snapshot(name.index))),
-            None => self.calls.exports.push(Waiter { token, deadline_ns }, index),
+            Some(name) => self.verify_for_call(call, UnverifiedCall { name, lowest_index: index, needs_export: true }),
+            None => self.calls.exports.push(call, index),
         }
     }
 
     /// The oldest snapshot with the application's state at entry `index` or a later one.
     pub fn backup_file(&self, index: u64) -> Option<SnapshotName> {
-        let names = match self.exports {
+        let names: Vec<_> = match self.exports {
             Some(_) => self.whole_snapshot().into_iter().map(|(name, _)| name).collect(),
-            None => self.snapshots_in_use(),
+            None => self.snapshots_in_use().into_iter().filter(|name| !self.snapshots.is_damaged(*name)).collect(),
         };
         names.into_iter().filter(|name| name.index >= index).min_by_key(|name| name.index)
     }
@@ -120,7 +131,8 @@ impl Engine {
     pub(super) fn whole_snapshot(&self) -> Option<(SnapshotName, ConfState)> {
         let is_whole = !self.snapshots.is_metadata_snapshot || mutants::on(Mutant::SendMetadataSnapshot);
         let export = self.exports.as_ref().and_then(|exports| exports.file.as_ref());
-        let newest = if is_whole { self.snapshots.newest.as_ref() } else { None };
+        let is_usable = is_whole && !self.snapshots.is_newest_damaged();
+        let newest = if is_usable { self.snapshots.newest.as_ref() } else { None };
         export.or(newest).cloned()
     }
 
@@ -132,7 +144,8 @@ impl Engine {
         }
         let snapshot = self.whole_snapshot();
         let log = self.raw.mut_store();
-        (log.snapshot, log.has_metadata_snapshot) = (snapshot, self.snapshots.is_metadata_snapshot);
+        log.snapshot = snapshot;
+        log.has_unsendable_snapshot = self.snapshots.is_metadata_snapshot || self.snapshots.is_newest_damaged();
     }
 
     /// A peer needs a newer snapshot. Returns false if this engine takes no exports.

@@ -9,8 +9,10 @@
 //! | `ticks` | when the engines' clocks tick, and how long a node may sleep |
 //! | `internal_calls` | when a node retries a call of its own that has failed |
 //! | `snapshot_cleanup` | when the files of unused snapshots are removed |
+//! | `damaged_snapshots` | passes reports about the files of snapshots to their engines |
 //! | `open_spans` | when the tracing spans of elections and membership changes begin and end |
 
+mod damaged_snapshots;
 pub(super) mod internal_calls;
 mod network_events;
 pub(super) mod open_spans;

@@ -57,6 +57,12 @@ impl Environment for Driver {
         for captures::CaptureOutcome { group, index, result } in self.data.captures.take_outcomes() {
             self.node.handle_captured(group, index, result.map(|file| *file.name()));
         }
+        for name in report.missing_snapshots {
+            self.node.handle_snapshot_missing(name);
+        }
+        for (name, damage) in self.verifications.take_outcomes() {
+            self.node.handle_snapshot_verified(name, damage.as_deref());
+        }
         Ok(self.deliver_restores()?)
     }
 
@@ -103,6 +109,7 @@ impl Environment for Driver {
                 Output::LimitReached(limit) => self.network.limits().record_refusal(limit),
                 Output::AnswerTool(caller, answer) => self.answer_tool(caller, answer),
                 Output::SendSnapshot { name, message } => self.send_snapshot(&name, &message),
+                Output::VerifySnapshot(name) => self.verifications.begin(name),
                 Output::Capture { group, marker: SnapshotMarker { index, term, meta } } => {
                     let capture = self.data.captures.begin(group, index, term, meta.encode());
                     self.deliver(group, Completion::Capture(capture));

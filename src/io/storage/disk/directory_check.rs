@@ -1,7 +1,8 @@
 //! Checks that the data directory still has the node's files (rule D4).
 //!
 //! A file that is open can be written and synced after it was deleted, renamed or replaced. The node would acknowledge
-//! entries and votes that its next start does not find.
+//! entries and votes that its next start does not find. A missing snapshot is only reported, because the node can write
+//! a new one (rule D11).
 
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
@@ -9,12 +10,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use super::SNAPSHOTS_DIR;
 use super::files::LogFiles;
+use super::{SNAPSHOTS_DIR, directory};
 use crate::storage::StorageError;
 use crate::storage::file_error;
 use crate::storage::snapshot::{SnapshotName, complete_file_name};
-use crate::system::files::FileId;
+use crate::system::files::{FileId, private_dir_builder};
 
 /// Changes of a directory within this time can get the same modification time.
 const MODIFICATION_TIME_STEP: Duration = Duration::from_secs(2);
@@ -28,6 +29,7 @@ pub(super) struct PresenceCheck {
     checked_at: Instant,
     /// The modification time of the snapshots' directory at the last check, and when a check first found that time.
     snapshots_modified: Option<(SystemTime, Instant)>,
+    missing_snapshots: Vec<SnapshotName>,
 }
 
 impl PresenceCheck {
@@ -39,7 +41,19 @@ impl PresenceCheck {
             Ok((path, id))
         };
         let open_files = ["LOCK", "guard"].into_iter().map(identify).collect::<Result<_, StorageError>>()?;
-        Ok(Self { dir: dir.to_path_buf(), open_files, period, checked_at: Instant::now(), snapshots_modified: None })
+        Ok(Self {
+            dir: dir.to_path_buf(),
+            open_files,
+            period,
+            checked_at: Instant::now(),
+            snapshots_modified: None,
+            missing_snapshots: Vec::new(),
+        })
+    }
+
+    /// Takes the snapshots whose files the last check has not found.
+    pub fn take_missing_snapshots(&mut self) -> Vec<SnapshotName> {
+        std::mem::take(&mut self.missing_snapshots)
     }
 
     /// Checks the files if that is due. `snapshots` are those that the log names. Returns the time until the next
@@ -69,6 +83,10 @@ impl PresenceCheck {
     /// There can be thousands of snapshots, so their directory is listed only if it has changed.
     fn check_snapshots(&mut self, snapshots: impl Iterator<Item = SnapshotName>) -> Result<(), StorageError> {
         let dir = self.dir.join(SNAPSHOTS_DIR);
+        // This does not create the data directory, which may just have been deleted.
+        if find(&dir).is_err() && private_dir_builder().create(&dir).is_ok() {
+            directory::sync(&self.dir)?;
+        }
         let Some(modified) = find(&dir)?.and_then(|found| found.modified().ok()) else { return Ok(()) };
         let known = self.snapshots_modified.filter(|(before, _)| *before == modified);
         let since = known.map_or(self.checked_at, |(_, since)| since);
@@ -79,9 +97,9 @@ impl PresenceCheck {
         // The process may have no free file descriptor at the moment.
         let Ok(listed) = list() else { return Ok(()) };
         self.snapshots_modified = Some((modified, since));
-        // A listing can miss a file that is replaced meanwhile, so `find` decides.
-        let mut unlisted = snapshots.map(complete_file_name).filter(|name| !listed.contains(name));
-        unlisted.try_for_each(|name| find(&dir.join(name)).map(drop))
+        // A listing can miss a file that is replaced meanwhile, so the node verifies these.
+        self.missing_snapshots = snapshots.filter(|name| !listed.contains(&complete_file_name(*name))).collect();
+        Ok(())
     }
 }
 

@@ -57,8 +57,8 @@ pub struct LogView {
     committed: Cell<Option<Vec<SharedEntries>>>,
     /// The snapshot for followers that need entries which were compacted, with its voters and learners.
     pub snapshot: Option<(SnapshotName, ConfState)>,
-    /// The newest snapshot is a metadata snapshot, so followers need an export.
-    pub has_metadata_snapshot: bool,
+    /// The newest snapshot is a metadata snapshot or is damaged, so followers need another one.
+    pub has_unsendable_snapshot: bool,
     /// Whether a new member gets the snapshot even if the log still has all entries. The member may run a newer version
     /// of the application, which can no longer apply the commands from before the snapshot.
     pub new_members_get_snapshot: bool,
@@ -92,7 +92,7 @@ impl LogView {
             cache: EntryCache::new(cache_bytes_max),
             committed: Cell::new(None),
             snapshot: None,
-            has_metadata_snapshot: false,
+            has_unsendable_snapshot: false,
             new_members_get_snapshot: true,
             failed_upgrade: 0,
             needs_newer_snapshot: Cell::new(false),
@@ -270,7 +270,7 @@ impl Storage for LogView {
         // Only a new member needs the log from its very first entry. `Compacted` makes raft-rs send it the snapshot
         // instead.
         let is_in_snapshot = low <= self.origin + 1
-            && (self.has_metadata_snapshot || self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low));
+            && (self.has_unsendable_snapshot || self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low));
         // raft-rs allows an asynchronous read only when it builds an append for a follower.
         let is_for_follower = context.can_async();
         let max_bytes = max_size.into();
