@@ -12,13 +12,19 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState, RawNode, StateRole};
 
 use super::batches;
+use super::rewinds::Rewinds;
 use super::route_changes::RouteChanges;
 use crate::engine::NodeId;
 use crate::engine::log::view::LogView;
 use crate::mutants::{self, Mutant};
 
 /// Passes a peer's message to raft-rs.
-pub fn step(raw: &mut RawNode<LogView>, route_changes: &RouteChanges, message: Message) -> raft::Result<()> {
+pub fn step(
+    raw: &mut RawNode<LogView>,
+    route_changes: &RouteChanges,
+    rewinds: &mut Rewinds,
+    message: Message,
+) -> raft::Result<()> {
     // Only in this case does raft-rs update the sender's progress, and it cannot lose its leadership by a response.
     let leads_term = raw.raft.state == StateRole::Leader && message.term == raw.raft.term;
     if !leads_term {
@@ -28,9 +34,15 @@ pub fn step(raw: &mut RawNode<LogView>, route_changes: &RouteChanges, message: M
         Some(MessageType::MsgHeartbeatResponse) if !mutants::on(Mutant::ResendProbes) => {
             step_heartbeat_response(raw, route_changes, message)
         }
-        Some(MessageType::MsgAppendResponse) if message.reject => step_rejection(raw, message),
+        Some(MessageType::MsgAppendResponse) if message.reject => {
+            rewinds.observe_rejection(raw, &message);
+            step_rejection(raw, message)
+        }
         Some(MessageType::MsgAppendResponse) if precedes_first_probe(raw, &message) => Ok(()),
-        Some(MessageType::MsgAppendResponse) => step_acknowledgement(raw, message),
+        Some(MessageType::MsgAppendResponse) => {
+            rewinds.undo_if_stale(raw, route_changes, &message);
+            step_acknowledgement(raw, message)
+        }
         _ => raw.step(message),
     }
 }

@@ -246,3 +246,40 @@ fn p7_held_appends_resume_if_the_old_connection_ends_or_stays_silent() {
         assert_eq!(world.agreed_payloads().len(), 3);
     }
 }
+
+#[test]
+fn p7_rejections_of_appends_on_an_old_connection_do_not_resend_the_window() {
+    for is_held in [false, true] {
+        let mut world = TestCluster::led_by(1, 3);
+        for token in 0..6 {
+            world.propose(1, token, &PAYLOAD);
+            world.poll(1);
+        }
+        let (window, others): (VecDeque<_>, _) =
+            std::mem::take(&mut world.network).into_iter().partition(|(_, to, _)| *to == 3);
+        world.network = others;
+        if is_held {
+            world.machine(1).engine.handle_rerouted(3);
+        }
+        let Some((.., Packet::Raft(stale))) = window.back() else { panic!("no append") };
+        let stale = stale.clone();
+        for (from, to, append) in window {
+            for packet in [Packet::Raft(stale.clone()), append] {
+                world.deliver(from, to, packet);
+                world.poll(3);
+                world.sync(3);
+                world.poll(3);
+                while let Some(at) = world.network.iter().position(|(from, ..)| *from == 3) {
+                    let (from, to, response) = world.network.remove(at).unwrap();
+                    world.deliver(from, to, response);
+                }
+                world.poll(1);
+            }
+        }
+        let resent = world.network.iter().filter(|(_, to, _)| *to == 3).map(|(.., packet)| entries_in(packet));
+        assert_eq!(resent.sum::<usize>(), 0);
+        world.propose(1, 6, &PAYLOAD);
+        world.tick(2);
+        assert_eq!(world.agreed_payloads().len(), 7);
+    }
+}
