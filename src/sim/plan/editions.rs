@@ -371,7 +371,7 @@ mod tests {
         assert_eq!(drawn(46), 0x5390bb54e97a7db1);
         assert_eq!(drawn(47), 0xb21cfcff495d4dea);
         assert_eq!(drawn(48), 0xc0b8132e2b1c7453);
-        assert_eq!(drawn(49), 0x0);
+        assert_eq!(drawn(49), 0xd2e6c50c77a73a60);
         assert_eq!(EDITION, 49, "a new edition needs a line of its own here");
     }
 }
