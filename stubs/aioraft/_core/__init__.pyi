@@ -23,14 +23,15 @@ class AdminClient:
     the node completes a request that it has begun. May be used from any thread.
     """
     def __new__(cls, /, address: "str", *, cluster: "str", tls: Any | None = None, endpoint: "str | None" = None) -> AdminClient: ...
-    def backup(self, /, file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], tuple[str, str] | None]:
+    def backup(self, /, file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None, is_disputed: "bool" = False) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], tuple[str, str] | None]:
         """
         Write a backup to `file`. It contains everything that was committed before this call or, with `stale`, only what
         nodes have applied. Without `groups`, it contains only the cluster's own state and that of `group`. Once the
         backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
         group that it lacks. `timeout` applies separately to taking each snapshot, and to transferring each piece of it.
 
-        If a previous backup at `file` must not be replaced, also return its new path, and the reason.
+        If a previous backup at `file` must not be replaced, also return its new path, and the reason. With `is_disputed`,
+        it never is: the replicas differ, and this backup may have the wrong state.
         """
     def backup_point_in_time(self, /, file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None, has_groups: "bool" = True) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]:
         """
@@ -750,6 +751,11 @@ class DriverHandle:
         """
         Report in this node's status how the state of the node `peer` differs from its own. None: it does not differ.
         """
+    def set_divergence(self, /, majority: "list[int]", quarantine: "str | None") -> None:
+        """
+        Report that this replica differs from the voters in `majority`, which agree; or with an empty list that it does
+        not. Backups then avoid it. With `quarantine`, it also serves no clients and does not lead, and its commands wait.
+        """
     def set_failed_jobs(self, /, in_common_logs: "int", in_led_groups: "int") -> None:
         """
         Report how many jobs have failed: in the logs that all nodes have, and in the other groups that this node leads.
@@ -774,6 +780,10 @@ class DriverHandle:
     def set_rejected_through(self, /, index: "int") -> None:
         """
         Report that the cluster has no state machine, and has rejected the commands for one up to this index.
+        """
+    def set_standing(self, /, standing: "str | None", summary: "str | None") -> None:
+        """
+        Report in `aioraft status` where this node stands while replicas differ. `summary` ends `Status.difference`.
         """
     def set_unswitched(self, /, logs: "int") -> None:
         """

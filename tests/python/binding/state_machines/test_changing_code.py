@@ -152,11 +152,11 @@ async def test_e3_a_deployment_under_load_is_reported_and_one_command_repairs_it
     for process in (second, third):
         await process.close()
         assert await banks.run("command", [process]) == [None]
-    assert await banks.ask(banks.all, "totals") == [[5010, 5010], BEFORE, BEFORE]
+    assert await banks.ask([second, third], "totals") == [BEFORE, BEFORE]
     await banks.close()
     assert await banks.run("command", banks.all) == [None] * 3
     await banks.differences(exist=True)  # a restart forgets nothing, though no command follows it
-    load = first.asking("deposit", amounts=[1] * 100)
+    load = third.asking("deposit", amounts=[1] * 100)
     said = await banks.command("repair", "--from", 2, "--json", "--node", "{}:{}".format(*third.address))
     assert json.loads(said) == {"source": 2, "nodes": [1, 3], "groups": 1}
     await load
