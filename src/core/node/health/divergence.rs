@@ -1,7 +1,8 @@
 //! What a node does once its application reports that a replica differs from a majority that agrees (rule H7).
 //!
-//! Only the application can compare states, so it decides. Backups avoid such a replica. If it is also *quarantined*,
-//! it serves no calls and does not lead, but it still votes and applies the log, so that it can be repaired.
+//! Only the application can compare states, so it decides. Backups avoid such a replica. If the difference is proven,
+//! it does not lead. If it is also *quarantined*, it serves no calls, but it still votes and applies the log, so that
+//! it can be repaired.
 
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::{Problem, ProblemKind};
@@ -14,6 +15,7 @@ impl Node {
         &mut self,
         group: GroupId,
         majority: Vec<NodeId>,
+        is_proven: bool,
         quarantine: Option<String>,
         routes: &dyn Routes,
     ) {
@@ -21,15 +23,15 @@ impl Node {
         self.replica_of(group);
         let Some((replica, _)) = self.replica_and_outputs(group) else { return };
         replica.agreeing_majority = majority;
-        replica.engine.set_quarantine(quarantine);
+        replica.engine.set_divergence(is_proven, quarantine);
         self.turn_away_clients(group, routes);
     }
 
-    /// If this node leads the cluster and is quarantined: the voter that should lead instead. A leader sends its state
+    /// If this node leads the cluster and has diverged: the voter that should lead instead. A leader sends its state
     /// to each member that needs a snapshot, so a diverged one would spread its state.
-    pub(in crate::node) fn successor_of_quarantined_leader(&self, routes: &dyn Routes) -> Option<NodeId> {
+    pub(in crate::node) fn successor_of_diverged_leader(&self, routes: &dyn Routes) -> Option<NodeId> {
         let engine = &self.replica.engine;
-        if engine.quarantine().is_none() || engine.leader().0 != Some(self.id) {
+        if !engine.has_diverged() || engine.leader().0 != Some(self.id) {
             return None;
         }
         let candidates = self.replica.agreeing_majority.iter().filter_map(|&id| {

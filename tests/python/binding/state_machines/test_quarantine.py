@@ -149,6 +149,32 @@ async def test_a_higher_priority_does_not_bring_the_leadership_back(monkeypatch)
         await until(lambda: one.status().leader == 1, "the leadership returns")
 
 
+async def test_a_diverged_node_does_not_lead_while_a_peer_is_down():
+    async with Cluster(3, builds(Inflating, Till)) as cluster:
+        one, two, three = cluster.nodes
+        await one.propose(b"5")
+        await until_quarantined(one)
+        await three.aclose()
+        await until(lambda: not one._copy("a test").quarantine.reason, "the node serves again")
+        await (await cluster.leader()).transfer_leader(1)
+        await until(lambda: two.status().role == "leader", "the transfer")
+
+
+async def test_two_voters_do_not_take_most_members_out_of_service():
+    async with Cluster(3, builds(Till, Inflating, Inflating, Till)) as cluster:
+        for _ in range(2):
+            await (await cluster.add()).ready()
+        await cluster.nodes[0].propose(b"0")
+        await asyncio.sleep(COMPARED_S)
+        await cluster.nodes[0].propose(b"5")
+        await asyncio.sleep(COMPARED_S)
+        assert "which agree" in cluster.nodes[4].status().difference
+        assert await unready(cluster) == []
+        await cluster.nodes[4].aclose()
+        await cluster.nodes[3].aclose()
+        await until_quarantined(cluster.nodes[0])
+
+
 async def test_changed_rows_make_a_node_unready(tmp_path):
     kind = type("Unchecked", (Statements,), {"comparable_state": lambda _: None})
     async with Cluster(3, kind, data_dir=tmp_path, config=aioraft.Config()) as cluster:

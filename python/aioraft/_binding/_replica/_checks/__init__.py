@@ -7,6 +7,7 @@
 | `_idle_comparison_timer` | requests a comparison when the log has gone idle |
 | `_digests` | computes and compares the digests in a report |
 | `_apply_failures` | compares for which entries a state machine's `apply` has raised on each node |
+| `_proofs` | decides which differences between two reports prove that the states differ |
 | `_digest_version` | tells a changed `state_digest` from a changed state |
 | `_agreement` | finds the majority that agrees, from the replicas' announcements |
 | `_quarantine` | takes a replica out of service while it differs from that majority |

@@ -10,6 +10,21 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+
+class Voters(NamedTuple):
+    """The voters of a log, as this node sees them."""
+
+    ids: set[int]
+    available: set[int]
+    """The members that are connected and work, including learners and this node."""
+    leader: int | None
+
+    @property
+    def quorum(self) -> int:
+        """The size of the smallest majority."""
+        return len(self.ids) // 2 + 1
 
 
 class Agreement:
@@ -40,6 +55,10 @@ class Agreement:
         """
         involved = {*self.announced, *itertools.chain.from_iterable(self.announced.values())}
         return any(self._agreeing([it for it in voters if self.differs(node, it)], quorum) for node in involved)
+
+    def is_shared_by_most(self, node: int, members: Collection[int]) -> bool:
+        """Whether more than half of `members` are not known to differ from `node`."""
+        return 2 * sum(not self.differs(node, it) for it in members) > len(members)
 
     def is_fully_split(self, voters: Iterable[int]) -> bool:
         """Whether no two of `voters` agree."""

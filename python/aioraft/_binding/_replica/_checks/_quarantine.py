@@ -1,9 +1,9 @@
 """`Quarantine`: takes a replica out of service while its state differs from that of a connected majority (rule H7).
 
-A replica is *outvoted* if it differs in any way from a majority that agrees (`Agreement`). Backups then avoid it. It is
-*quarantined* if that majority is also connected, and the difference is proven to be one of the states
-(`StateComparison.proven_peers`). It then answers no calls, and the *driver*, the Rust side of the replica, sends its
-clients and its leadership away. A *probe* is a request for `/readyz`.
+A replica is *outvoted* if it differs in any way from a majority that agrees (`Agreement`). Backups then avoid it. If the
+difference is proven to be one of the states (`StateComparison.proven_peers`), it does not lead. If that majority is
+also connected, it is *quarantined*: it answers no calls, and the *driver*, the Rust side of the replica, sends its
+clients away. A *probe* is a request for `/readyz`.
 """
 
 from __future__ import annotations
@@ -22,12 +22,15 @@ from ..._errors import FatalError, NodeClosedError, ReadTimeoutError, WrongLoopE
 from ..._runtime import runtime
 from ..._runtime._coalesced_timeouts import call_later_weakly
 from ..._wire._status import from_driver
-from ._agreement import Agreement
+from ._agreement import Agreement, Voters
 from ._digests import DIFFERING_PART
-from ._release_repair import ReleaseRepair, Voters
+from ._release_repair import ReleaseRepair
 from ._state_comparison import StateComparison
 
 _MEMO: Final = "agreement"
+
+_UNAVAILABLE: Final = ("stalled", "hung disk")
+"""The impairments with which a connected member cannot serve."""
 
 _SETTLE_S: Final = 0.2
 """A majority must have lasted this long: its members may be about to announce that they differ from each other."""
@@ -89,6 +92,7 @@ class Quarantine:
         self._ended: asyncio.Event | None = None
         """Exists during a quarantine."""
         self._majority: list[int] = []
+        self._is_proven = False
         self._outvoted_since_s = math.inf
         self._started_s = math.inf
         self._announcement: asyncio.Future[object] | None = None
@@ -175,9 +179,10 @@ class Quarantine:
             return self.trouble, False
         voters = self._voters(self._driver)
         awaited = voters.ids if self._needs_comparison else self._comparison.awaited_peers()
-        possible_witnesses = (awaited | self._comparison.proven_peers()) & voters.available - {self._comparison.node}
+        peers = (voters.ids & voters.available) - {self._comparison.node}
+        possible_witnesses = peers & (awaited | self._comparison.proven_peers())
         is_settling = self._outvoted_since_s < math.inf and not self._majority
-        is_undecided = bool(awaited & voters.available) or self._must_announce() or is_settling
+        is_undecided = bool(peers & awaited) or self._must_announce() or is_settling
         return None, is_undecided and len(possible_witnesses) >= voters.quorum
 
     # The decision
@@ -224,35 +229,46 @@ class Quarantine:
         if now_s < self._outvoted_since_s + _SETTLE_S:
             majority = []
 
-        witnesses = voters.available.intersection(majority, self._comparison.proven_peers())
+        witnesses = self._comparison.proven_peers().intersection(majority)
+        is_proven = len(witnesses) >= voters.quorum
         repair_reason = None
         if self.release_repair is not None:
             witnesses -= self.release_repair.excused_peers()
             repair_reason = self.release_repair.review(voters, majority, self._agreement)
-        trouble = self._describe_trouble(majority) if len(witnesses) >= voters.quorum else None
+        trouble = self._describe_trouble(majority) if self._can_serve_instead(witnesses, voters) else None
         if trouble not in (None, self.trouble):
             _log.error("this replica answers no calls: %s", trouble, extra={"aioraft": {"node": node}})
         self.trouble = trouble
         reason = trouble or repair_reason
-        if (majority, reason) != (self._majority, self.reason):
+        if (majority, is_proven, reason) != (self._majority, self._is_proven, self.reason):
             self._majority = majority
+            self._is_proven = is_proven
             self._set_reason(reason)
-            driver.set_divergence(majority, reason)
+            driver.set_divergence(majority, is_proven, reason)
         standing = self._standing(voters, differing) if differing else None
         (self._of_main_log or self).show_standing(self._group, standing)
         return bool(differing)
 
+    def _can_serve_instead(self, witnesses: set[int], voters: Voters) -> bool:
+        """Whether the voters in `witnesses`, which agree, are a connected majority.
+
+        Most connected members must share their state. Otherwise two voters could take all learners out of service.
+        """
+        if len(witnesses & voters.available) < voters.quorum:
+            return False
+        return self._agreement.is_shared_by_most(min(witnesses), voters.available)
+
     def _voters(self, driver: DriverHandle) -> Voters:
-        """Return the voters of this log, and which of them could serve in place of this node."""
+        """Return the voters of this log, and which members could serve in place of this node."""
         status = from_driver(driver.status())
-        ids = {peer.id for peer in status.peers if peer.votes} | ({status.id} if status.votes else set())
-        # Only the main log's status has the connections.
-        node_driver = (self._of_main_log or self)._driver or driver
-        peers = status.peers if node_driver is driver else from_driver(node_driver.status()).peers
-        available = {peer.id for peer in peers if peer.connected and peer.impairment not in ("stalled", "hung disk")}
-        if runtime.monotonic() < self._started_s + _RECONNECT_S:
-            available = ids
-        return Voters(ids, ids & (available | {status.id}), status.leader)
+        ids = {member.id for member in (status, *status.peers) if member.votes}
+        available = {member.id for member in (status, *status.peers)}
+        if runtime.monotonic() >= self._started_s + _RECONNECT_S:
+            # Only the main log's status has the connections.
+            node_driver = (self._of_main_log or self)._driver or driver
+            peers = status.peers if node_driver is driver else from_driver(node_driver.status()).peers
+            available -= {peer.id for peer in peers if not peer.connected or peer.impairment in _UNAVAILABLE}
+        return Voters(ids, available, status.leader)
 
     def _set_reason(self, reason: str | None) -> None:
         """Make calls wait for `reason`, or with None let them go on."""
@@ -269,9 +285,10 @@ class Quarantine:
     def _describe_trouble(self, majority: list[int]) -> str:
         """Return why this replica is quarantined, and what to do."""
         where = "" if self._group is None else f" in group {self._group!r}"
+        plural = "s" if len(majority) > 1 else ""
         return (
-            f"node {self._comparison.node} has diverged{where}: its state differs from that of nodes "
-            f"{_listed(majority)}, which agree. Roll back or fix its build, and then run {self._remedy(majority[0])}"
+            f"node {self._comparison.node} has diverged{where}: its state differs from that of node{plural} "
+            f"{_as_majority(majority)}. Roll back or fix its build, and then run {self._remedy(majority[0])}"
         )
 
     def _remedy(self, source: object) -> str:
@@ -284,8 +301,7 @@ class Quarantine:
         node = self._comparison.node
         where = "" if self._group is None else f"in group {self._group!r}, "
         if majority := self._majority:
-            agree = "which agree" if len(majority) > 1 else "the only voter"
-            summary = f"this node differs from {_listed(majority)}, {agree}: run {self._remedy(majority[0])}"
+            summary = f"this node differs from {_as_majority(majority)}: run {self._remedy(majority[0])}"
             return _Standing(1, "minority", where + summary)
         alike = voters.ids - differing
         if len(alike) >= voters.quorum and self._agreement.has_majority(alike, voters.quorum):
@@ -305,6 +321,11 @@ class Quarantine:
             self._standings[group] = standing
         worst = max(self._standings.values(), default=None)
         self._driver.set_standing(worst and worst.name, worst and worst.summary)
+
+
+def _as_majority(voters: list[int]) -> str:
+    """Return voters as "2 and 3, which agree"."""
+    return f"{_listed(voters)}, which agree" if len(voters) > 1 else f"{voters[0]}, the only voter"
 
 
 def _listed(nodes: Iterable[int]) -> str:

@@ -16,7 +16,7 @@ import json
 import logging
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ...._core import DriverHandle
 from ..._errors import RaftError
@@ -24,7 +24,7 @@ from ..._runtime import runtime
 from ..._runtime._tasks import start_task
 from ..._wire._entries import plain_index
 from ..._wire._status import from_driver
-from ._agreement import Agreement
+from ._agreement import Agreement, Voters
 from ._state_comparison import StateComparison
 
 _MEMO: Final = "sqlite releases"
@@ -48,20 +48,6 @@ _COMPARISON_TIMEOUT_S: Final = 5.0
 _REPAIR_TIMEOUT_S: Final = 3600.0
 
 _log: Final = logging.getLogger("aioraft.copies")
-
-
-class Voters(NamedTuple):
-    """The voters of a log, as this node sees them."""
-
-    ids: set[int]
-    available: set[int]
-    """Those that are connected and work, including this node."""
-    leader: int | None
-
-    @property
-    def quorum(self) -> int:
-        """The size of the smallest majority."""
-        return len(self.ids) // 2 + 1
 
 
 class ReleaseRepair:
@@ -176,7 +162,7 @@ class ReleaseRepair:
         differing = self._comparison.differing_peers()
         self._failed_alone.intersection_update(differing)
         sources = majority
-        is_split = voters.available == voters.ids and agreement.is_fully_split(voters.ids)
+        is_split = voters.available >= voters.ids and agreement.is_fully_split(voters.ids)
         if not majority and is_split and voters.leader is not None and voters.leader in differing:
             sources = [voters.leader]
         is_by_release = self._suspects.keys() >= {*sources}

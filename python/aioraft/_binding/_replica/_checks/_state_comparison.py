@@ -34,10 +34,11 @@ from ..._wire._digest_reports import ANNOUNCEMENT, DigestReport
 from ..._wire._entries import NOTE, plain_index
 from ..._wire._status import describe_missing_report
 from ._apply_failures import ApplyFailures, History
-from ._digest_version import VERSION_PART, DigestVersion, is_same_function
-from ._digests import RAISED_PART, RESULT_PART, STATE_DIGEST_PART, Digests, differs, has_equal_digest, history_in
+from ._digest_version import VERSION_PART, DigestVersion
+from ._digests import MIGRATION_PART, RAISED_PART, STATE_DIGEST_PART, Digests, differs, has_equal_digest, history_in
 from ._idle_comparison_timer import IdleCheck
 from ._post_migration_check import PostMigrationCheck
+from ._proofs import Proofs
 
 FindKey: TypeAlias = Callable[[str, int], "str | int | None"]
 """Returns the key of a table's row, given the part's name and the row's number in `Table._digest`."""
@@ -58,11 +59,6 @@ _REPORT_TIMEOUT_S: Final = 5.0
 
 _REPAIR_TIMEOUT_S: Final = 300.0
 """The deadline for taking the state of a node that has run the migrations later."""
-
-_MIGRATION_PART: Final = "migrations"
-"""The part of a report that has `StateComparison.migrated`. Its digest is always 0, so it never differs."""
-
-_MEMO: Final = "differences"
 
 _OVERDUE_S: Final = 2.0
 """How long after the end of a period its comparison counts as missing."""
@@ -162,10 +158,7 @@ class StateComparison:
         self._pending_report: asyncio.Future[object] | None = None
         self._differences: dict[int, str] = {}
         """For each diverged peer, the sentence that the status shows."""
-        self._proven: dict[int, tuple[str, int]] = {}
-        """The peers whose digests have proven a different state, each with the part and the index that first did."""
-        self._replaced_at = 0
-        """The plain index of the last snapshot with which a diverged peer has replaced this state."""
+        self.proofs = Proofs(self._notify_observer)
         self._compared_at: dict[int, int] = {}
         """For each peer, the index of the last digests that were compared with its report."""
         self._requested_after = 0
@@ -188,9 +181,9 @@ class StateComparison:
 
     def begin(self, memos: Mapping[str, bytes]) -> None:
         """At startup: show the differences that the previous run has proven. `memos` are what that run has stored."""
-        for peer, (part, index) in json.loads(memos.get(_MEMO, b"{}")).items():
-            self._proven[int(peer)] = part, index
-            self.show_difference(int(peer), part, index)
+        self.proofs.begin(memos)
+        for peer, proof in self.proofs.by_peer.items():
+            self.show_difference(peer, proof.part, proof.at)
         if self.digest_version is not None:
             self.digest_version.begin(memos)
         if self.observer is not None:
@@ -207,11 +200,10 @@ class StateComparison:
         if source == 0 and self.digest_version is not None:
             self.digest_version.on_own_restore(index)
         if source in self._differences:
-            self._replaced_at = index
-            self._set_proven({})
+            self.proofs.on_repair(index)
             asyncio.get_running_loop().call_soon(self.request)
-        if self._differences and self.observer is not None:
-            self.observer.review_soon()
+        if self._differences:
+            self._notify_observer()
 
     def _find_first_version(self, digest_version: DigestVersion) -> None:
         """Give `state_digest` its first version, if this is the first run of an initial member."""
@@ -222,13 +214,13 @@ class StateComparison:
     # The differences
 
     def proven_peers(self) -> set[int]:
-        """Return the peers whose state is proven to differ.
-
-        A different result of `apply` is no proof, because it may contain the time or a node's ID. Neither is a digest
-        that another `state_digest` may have computed, or that a migration has changed.
-        """
+        """Return the peers whose state is proven to differ: by digests, by rows, or by where `apply` has raised."""
         of_failures = () if self.raised is None else self.raised.differing()
-        return {*self._proven, *self._table_differences, *of_failures}
+        return {*self.proofs.by_peer, *self._table_differences, *of_failures}
+
+    def _notify_observer(self) -> None:
+        if self.observer is not None:
+            self.observer.review_soon()
 
     def describe(self, peer: int) -> str | None:
         """Return how this replica differs from that of `peer`; None if it is not known to."""
@@ -468,7 +460,7 @@ class StateComparison:
         """Keep the digests of the state at an entry, and report them to the other nodes."""
         if self.migrated is not None:
             migration_count, migrated_at = self.migrated
-            digests = {**digests, _MIGRATION_PART: (migration_count, 0, migrated_at)}
+            digests = {**digests, MIGRATION_PART: (migration_count, 0, migrated_at)}
         if self.raised is not None:
             # The two zeros stand in for the digests of type and content, so the history never differs as a digest.
             digests = {**digests, RAISED_PART: (0, 0, *self.raised.history.as_numbers())}
@@ -540,7 +532,7 @@ class StateComparison:
         if node != self.node:
             self._is_requested = False
             self._compare_reports(node, index, ours, theirs)
-        elif theirs.get(_MIGRATION_PART) == [*ours.get(_MIGRATION_PART, ())]:  # not one of the previous build
+        elif theirs.get(MIGRATION_PART) == [*ours.get(MIGRATION_PART, ())]:  # not one of the previous build
             self._stop_waiting_for(node)
         if self.is_in_doubt != was_in_doubt:
             self.on_doubt_changed()
@@ -551,7 +543,7 @@ class StateComparison:
         If they differ and the peer has run the same migrations at a later index, adopt its state.
         """
         part = next((part for part, digest in sorted(ours.items()) if differs(digest, theirs.get(part))), None)
-        match self.migrated, theirs.get(_MIGRATION_PART):
+        match self.migrated, theirs.get(MIGRATION_PART):
             # Both nodes have run the same number of migrations, but on snapshots of different indexes.
             case (count, at), [their_count, _, their_index] if their_count == count and their_index != at:
                 if part is None:
@@ -562,7 +554,7 @@ class StateComparison:
             case _:
                 self._stop_waiting_for(node)
         self._compared_at[node] = index
-        self._update_proof(node, index, ours, theirs)
+        self.proofs.compare(node, index, ours, theirs)
         # An entry that only one node has applied is the cause of whatever else differs.
         described = self._compare_raised(node, index, ours, theirs)
         if described is None and part is not None:
@@ -572,41 +564,13 @@ class StateComparison:
         elif self._differences.pop(node, None) is not None:
             self._end_difference(node, index=index)
 
-    def _update_proof(self, node: int, index: int, ours: Digests, theirs: Mapping[str, Any]) -> None:
-        """Record whether the digests at `index` prove that the state of `node` differs. A proof lasts until they are
-        equal.
-        """
-        parts = [part for part, digest in sorted(ours.items()) if differs(digest, theirs.get(part))]
-        has_other_result = RESULT_PART in parts
-        if has_other_result:
-            parts.remove(RESULT_PART)
-        if not parts:
-            self._set_proven({peer: proof for peer, proof in self._proven.items() if peer != node})
-            return
-        if STATE_DIGEST_PART in parts and not (has_other_result or is_same_function(ours, theirs)):
-            parts.remove(STATE_DIGEST_PART)
-        # Replicas that have migrated at different indexes converge by themselves (`_adopt_state`).
-        is_migrating = theirs.get(_MIGRATION_PART, []) != [*ours.get(_MIGRATION_PART, ())]
-        if parts and not is_migrating and plain_index(index) > self._replaced_at:
-            self._set_proven({node: (parts[0], index)} | self._proven)
-
-    def _set_proven(self, proven: dict[int, tuple[str, int]]) -> None:
-        """Replace the proven differences, and store them for the next run."""
-        if proven != self._proven:
-            self._proven = proven
-            if self._driver is not None:
-                self._driver.store_memo(_MEMO, json.dumps(proven).encode())
-            if self.observer is not None:
-                self.observer.review_soon()
-
     def _end_difference(self, node: int, **fields: int) -> None:
         """Update the status after a difference from `node` has ended, and log it if it was the last.
 
         `fields` go into that record.
         """
         self._update_status(node)
-        if self.observer is not None:
-            self.observer.review_soon()
+        self._notify_observer()
         if node not in self.differing_peers():
             _log.warning(
                 "the replicas of node %d and node %d are equal again%s",
@@ -660,8 +624,7 @@ class StateComparison:
             )
         differences[node] = f"{part} differs on node {node}, as of entry {index}"
         self._update_status(node)
-        if self.observer is not None:
-            self.observer.review_soon()
+        self._notify_observer()
 
     def _adopt_state(self, node: int, index: int) -> None:
         """Start a repair from `node`, which has run the migrations later than this node, after the entry at `index`.
