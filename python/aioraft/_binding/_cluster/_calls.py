@@ -833,9 +833,9 @@ class ReplicaCalls(Calls[R]):
         """Take a snapshot of the state machine on this node now, and return its index once it is durable.
 
         Nodes also take snapshots automatically (`Config.snapshot_entries`, `snapshot_bytes`, and when they close); use
-        this method to choose the time yourself. If a snapshot is already in progress, the call waits for it. If the state
-        has not changed since the last snapshot, that file is verified, and replaced only if it is damaged. The log is
-        compacted afterwards.
+        this method to choose the time yourself. If a snapshot is already in progress, the call waits for it. If the
+        last snapshot is still current, its file is verified, and replaced only if it is damaged. The log is compacted
+        afterwards.
 
         `timeout`: seconds; None waits indefinitely. Cancellation stops the wait, but not the snapshot.
 
