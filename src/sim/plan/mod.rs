@@ -151,8 +151,8 @@ pub struct Plan {
     pub sees_exits: bool,
     /// Whether applications check their replays, closing nodes take checkpoints, and operators repair states.
     pub checks_replays: bool,
-    /// Whether snapshots of running nodes are damaged. A node must not lose its state before it has replaced them. So no
-    /// node crashes, no state is repaired, and no snapshot of a closing node fails.
+    /// Whether snapshots of running nodes are damaged. A node must not lose its state before it has replaced them. So
+    /// no node crashes, no state is repaired, and no snapshot of a closing node fails.
     pub has_replaceable_damage: bool,
     /// Whether the engines of the main log apply only a few entries in each poll, as they do in a long log.
     pub applies_in_steps: bool,

@@ -4,8 +4,9 @@
 //! rejected append may be from before the previous rewind, and only arrive now because it took another connection. A
 //! whole window of those would each make the leader queue another window of duplicates.
 //!
-//! The leader cannot recognize such a rejection. But it sends no entries until its probe is answered. So if the follower
-//! acknowledges more than it had when it rejected, the appends in flight are arriving, and the leader continues after them.
+//! The leader cannot recognize such a rejection. But it sends no entries until its probe is answered. So if the
+//! follower acknowledges more than it had when it rejected, the appends in flight are arriving, and the leader
+//! continues after them.
 
 use std::collections::BTreeMap;
 

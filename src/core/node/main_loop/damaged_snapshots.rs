@@ -12,8 +12,8 @@ impl Node {
         }
     }
 
-    /// A snapshot's file has been read ([`Output::VerifySnapshot`](crate::node::Output::VerifySnapshot)). `damage` names
-    /// the file and says what is wrong with it.
+    /// A snapshot's file has been read ([`Output::VerifySnapshot`](crate::node::Output::VerifySnapshot)). `damage`
+    /// names the file and says what is wrong with it.
     pub fn handle_snapshot_verified(&mut self, name: SnapshotName, damage: Option<&str>) {
         let node = self.id;
         let SnapshotName { group, index, .. } = name;
