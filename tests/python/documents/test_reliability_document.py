@@ -157,6 +157,10 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_damaged_snapshot_is_not_restored",
         "snapshot::tests::damage::a_flipped_bit_anywhere_is_noticed",
     ),
+    "name lookups are slow, as when the first name server is down": (
+        "test_nodes_clients_and_commands_connect_while_the_first_name_server_is_down",
+        "test_a_new_node_waits_for_a_slow_lookup_of_its_seed",
+    ),
     "a running node's snapshot file is corrupt, truncated or deleted": (
         "test_d11_a_follower_catches_up_although_all_snapshots_are_damaged",
         "test_d11_a_graceful_stop_replaces_damaged_snapshots",
