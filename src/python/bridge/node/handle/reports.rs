@@ -22,7 +22,13 @@ impl DriverHandle {
     /// not. Backups then avoid it. If that `is_proven`, it does not lead. With `quarantine`, it serves no clients, and its
     /// commands wait.
     #[pyo3(signature = (majority: "list[int]", is_proven: "bool", quarantine: "str | None"))]
-    fn set_divergence(&self, py: Python<'_>, majority: Vec<u64>, is_proven: bool, quarantine: Option<String>) -> PyResult<()> {
+    fn set_divergence(
+        &self,
+        py: Python<'_>,
+        majority: Vec<u64>,
+        is_proven: bool,
+        quarantine: Option<String>,
+    ) -> PyResult<()> {
         self.check_loop(py)?;
         if let Some(app_channel) = self.app_channel.get() {
             app_channel.inbox.request(Request::ReportDivergence { majority, is_proven, quarantine });
