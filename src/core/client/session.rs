@@ -277,6 +277,7 @@ impl<C: Connection> Client<C> {
             | Request::ReportDifference { .. }
             | Request::ReportDivergence { .. }
             | Request::ReportStanding { .. }
+            | Request::PauseCommands { .. }
             | Request::ReportUnswitched { .. }
             | Request::ReportAccepted
             | Request::ReportMachineUsed

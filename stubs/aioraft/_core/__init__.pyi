@@ -610,6 +610,11 @@ class DriverHandle:
         """
         For clients: why no node serves this client now, as a short text; None while one does. Never waits.
         """
+    def pause_commands(self, /, reason: "str | None") -> None:
+        """
+        Make the commands of this node and of its clients wait, until this is called with None. Those that time out
+        meanwhile name `reason`.
+        """
     def pause_entries(self, /, slow_write: "Entry | None" = None) -> None:
         """
         For nodes: entries wait from now on (rule C10), because a thread applies `slow_write`. Without one, the database
@@ -751,10 +756,11 @@ class DriverHandle:
         """
         Report in this node's status how the state of the node `peer` differs from its own. None: it does not differ.
         """
-    def set_divergence(self, /, majority: "list[int]", quarantine: "str | None") -> None:
+    def set_divergence(self, /, majority: "list[int]", is_proven: "bool", quarantine: "str | None") -> None:
         """
         Report that this replica differs from the voters in `majority`, which agree; or with an empty list that it does
-        not. Backups then avoid it. With `quarantine`, it also serves no clients and does not lead, and its commands wait.
+        not. Backups then avoid it. If that `is_proven`, it does not lead. With `quarantine`, it serves no clients, and its
+        commands wait.
         """
     def set_failed_jobs(self, /, in_common_logs: "int", in_led_groups: "int") -> None:
         """

@@ -109,7 +109,7 @@ class MachineHealth:
             last_exception=self._last_exception,
             has_recent_exception=self._has_recent_exception(),
             schedule_trouble=self._describe_schedules(),
-            readiness_trouble=None if self.quarantine is None else self.quarantine.trouble,
+            readiness_trouble=None if self.quarantine is None else self.quarantine.reason,
             sqlite_releases=self._sqlite_releases,
             snapshot_trouble=self._describe_snapshots(),
             migrations=None if self._migration_status is None else self._migration_status(driver.applied),

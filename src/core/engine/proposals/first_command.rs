@@ -233,15 +233,15 @@ impl Engine {
     }
 
     /// Whether `command` must be passed to [`Self::hold_command`] instead of being proposed. The commands of a
-    /// quarantined replica wait in the same way (rule H7).
+    /// diverged replica wait in the same way (rules H7, E30).
     #[inline]
     pub(super) fn must_hold(&self, command: &Command) -> bool {
-        self.is_first_command(command) || self.quarantine().is_some() && command.kind().has_result()
+        self.is_first_command(command) || self.why_commands_wait().is_some() && command.kind().has_result()
     }
 
     /// Why the held commands wait, for their timeout errors; `None` if the usual reason says more, as without a leader.
     pub(in crate::engine) fn why_held(&self) -> Option<String> {
-        if let Some(reason) = self.quarantine() {
+        if let Some(reason) = self.why_commands_wait() {
             return Some(reason.to_owned());
         }
         self.leader().0?;
@@ -275,7 +275,7 @@ impl Engine {
         }
         let must_wait = self.first_command.own == MachineStage::Undecided
             || self.first_command_obstacle().is_some()
-            || self.quarantine().is_some();
+            || self.why_commands_wait().is_some();
         let has_term_ended =
             |proposals: &super::Proposals, held: &HeldCommand| held.term.is_some() && !proposals.is_own_term(held.term);
         if must_wait && !self.calls.held_commands.iter().any(|held| has_term_ended(&self.calls.proposals, held)) {

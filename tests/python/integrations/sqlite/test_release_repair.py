@@ -73,6 +73,7 @@ async def test_the_minority_takes_the_majoritys_rows_at_a_bounded_rate_and_stays
 
         await bill(cluster.nodes[0], 1)
         await stay_ready(cluster, FOUND_S)
+        assert all("will repair themselves" in node.status().difference for node in cluster.nodes)
         assert amounts(cluster)[0] == [40, 51]
         await asyncio.sleep(INTERVAL_S)
         assert amounts(cluster) == [[40, 41]] * 3
@@ -110,7 +111,7 @@ async def test_a_difference_from_before_the_releases_were_mixed_needs_the_operat
         assert "diverged" in await why_not_ready(cluster.nodes[0])
 
 
-async def test_the_leader_is_the_source_only_if_all_voters_are_connected_and_no_two_agree(tmp_path):
+async def test_the_leader_is_the_source_only_if_all_voters_are_connected_and_no_two_agree(tmp_path, caplog):
     async with started(tmp_path, OLD, NEW, NEWEST) as cluster:
         assert (await cluster.leader()).id == 1
         await bill(cluster.nodes[0])
@@ -122,6 +123,8 @@ async def test_the_leader_is_the_source_only_if_all_voters_are_connected_and_no_
         await cluster.restart(3)
         await stay_ready(cluster, 2 * FOUND_S)
         assert amounts(cluster) == [[40]] * 3
+    second, third = (it.args[2] for it in caplog.records if "has replaced" in it.msg)
+    assert second < third, "two of three nodes were replaced at once"
 
 
 async def test_a_replica_that_has_failed_a_write_is_replaced(tmp_path):
@@ -138,6 +141,7 @@ async def test_a_replica_that_has_applied_a_write_which_the_source_failed_is_kep
         await cluster.restart(1)
         await asyncio.sleep(INTERVAL_S)
         assert amounts(cluster) == [[95], [], []]
+        assert all("`aioraft repair --from 1` keeps" in node.status().difference for node in cluster.nodes)
 
 
 async def test_such_a_write_counts_even_just_before_the_repair(tmp_path, caplog):
@@ -149,6 +153,35 @@ async def test_such_a_write_counts_even_just_before_the_repair(tmp_path, caplog)
         await asyncio.sleep(FOUND_S)
         assert amounts(cluster)[0] == [40, 95]
     assert not [it for it in caplog.records if it.levelno == logging.WARNING and "replaced" in it.getMessage()]
+
+
+async def test_a_clients_write_waits_from_the_last_comparison_until_the_repair(tmp_path):
+    async with started(tmp_path, OLD, NEW) as cluster:
+        node = cluster.nodes[0]
+        await bill(node)
+        repair = node._copy("a test").quarantine.release_repair
+        await until(lambda: repair._source, "the choice of a source")
+        async with contextlib.aclosing(cluster.connect([node.address])) as client:
+            await client._start_for_stale_queries(keeps_host=True)
+            await bill(client, 1)
+            cluster.delay(0.1, source=2, target=1)
+            await until(lambda: repair._repairing, "the repair")
+            await asyncio.sleep(0.3)
+            await bill(client, 55)
+        await asyncio.sleep(FOUND_S)
+        assert amounts(cluster)[0] == [50, 51, 95]
+
+
+async def test_a_result_that_leaves_equal_rows_does_not_use_up_the_next_repair(tmp_path):
+    async with started(tmp_path, NEW, OLD) as cluster:
+        db = connect(cluster.nodes[0], migrations=SCHEMA)
+        while not cluster.nodes[0].status().difference:
+            await db.execute("SELECT abs(0)")
+            await asyncio.sleep(1)
+        await asyncio.sleep(5)
+        await bill(cluster.nodes[0])
+        await asyncio.sleep(FOUND_S)
+        assert amounts(cluster) == [[40]] * 3
 
 
 def history(*indexes):

@@ -1,7 +1,7 @@
 """`Quarantine`: takes a replica out of service while its state differs from that of a connected majority (rule H7).
 
-A replica is *outvoted* if it differs in any way from a majority that agrees (`Agreement`). Backups then avoid it. If the
-difference is proven to be one of the states (`StateComparison.proven_peers`), it does not lead. If that majority is
+A replica is *outvoted* if it differs in any way from a majority that agrees (`Agreement`). Backups then avoid it. If
+the difference is proven to be one of the states (`StateComparison.proven_peers`), it does not lead. If that majority is
 also connected, it is *quarantined*: it answers no calls, and the *driver*, the Rust side of the replica, sends its
 clients away. A *probe* is a request for `/readyz`.
 """
@@ -76,8 +76,6 @@ class Quarantine:
         """
         self.reason: str | None = None
         """Why this replica answers no calls. It names no key or table, because anybody can read it from `/readyz`."""
-        self.trouble: str | None = None
-        """The same, unless the replica only pauses for an automatic repair, during which it stays ready."""
         self.is_declared: Callable[[BaseException], bool] | None = None
         """Says whether an exception of `apply` is named in `raises=`. Any other one is compared at once."""
         self.release_repair: ReleaseRepair | None = None
@@ -162,7 +160,7 @@ class Quarantine:
                 while self._ended is not None and not self._ended.is_set():
                     await self._ended.wait()
         except TimeoutError:
-            raise ReadTimeoutError(self.reason or "this node's replica was being repaired: retry") from None
+            raise ReadTimeoutError(self.reason or "this node's replica has just been repaired: retry") from None
 
     def answer_probe(self) -> tuple[str | None, bool]:
         """Return why the node is not ready, or None; and whether the probe should ask again before it reports success.
@@ -175,8 +173,8 @@ class Quarantine:
             self._needs_comparison |= self._comparison.has_uncompared_commands()
             self._requested_s = -math.inf
             self.review_soon()  # answering a worker's query must not propose
-        if self.trouble is not None or now_s >= self._first_probe_s + _FIRST_PROBES_S or self._driver is None:
-            return self.trouble, False
+        if self.reason is not None or now_s >= self._first_probe_s + _FIRST_PROBES_S or self._driver is None:
+            return self.reason, False
         voters = self._voters(self._driver)
         awaited = voters.ids if self._needs_comparison else self._comparison.awaited_peers()
         peers = (voters.ids & voters.available) - {self._comparison.node}
@@ -231,15 +229,12 @@ class Quarantine:
 
         witnesses = self._comparison.proven_peers().intersection(majority)
         is_proven = len(witnesses) >= voters.quorum
-        repair_reason = None
         if self.release_repair is not None:
             witnesses -= self.release_repair.excused_peers()
-            repair_reason = self.release_repair.review(voters, majority, self._agreement)
-        trouble = self._describe_trouble(majority) if self._can_serve_instead(witnesses, voters) else None
-        if trouble not in (None, self.trouble):
-            _log.error("this replica answers no calls: %s", trouble, extra={"aioraft": {"node": node}})
-        self.trouble = trouble
-        reason = trouble or repair_reason
+            self.release_repair.review(voters, majority, self._agreement)
+        reason = self._describe_quarantine(majority) if self._can_serve_instead(witnesses, voters) else None
+        if reason not in (None, self.reason):
+            _log.error("this replica answers no calls: %s", reason, extra={"aioraft": {"node": node}})
         if (majority, is_proven, reason) != (self._majority, self._is_proven, self.reason):
             self._majority = majority
             self._is_proven = is_proven
@@ -282,16 +277,19 @@ class Quarantine:
 
     # Texts
 
-    def _describe_trouble(self, majority: list[int]) -> str:
+    def _describe_quarantine(self, majority: list[int]) -> str:
         """Return why this replica is quarantined, and what to do."""
         where = "" if self._group is None else f" in group {self._group!r}"
         plural = "s" if len(majority) > 1 else ""
-        return (
-            f"node {self._comparison.node} has diverged{where}: its state differs from that of node{plural} "
-            f"{_as_majority(majority)}. Roll back or fix its build, and then run {self._remedy(majority[0])}"
-        )
+        node = self._comparison.node
+        remedy = self._remedy_for([node]) or f"roll back or fix its build, and then run {self._command(majority[0])}"
+        return f"node {node} has diverged{where}: it differs from node{plural} {_as_majority(majority)}; {remedy}"
 
-    def _remedy(self, source: object) -> str:
+    def _remedy_for(self, outvoted: Iterable[int]) -> str | None:
+        """Return what becomes of these nodes if releases of SQLite have made them differ; otherwise None."""
+        return None if self.release_repair is None else self.release_repair.describe_remedy(outvoted)
+
+    def _command(self, source: object) -> str:
         """Return the command that repairs this log from `source`."""
         group = "" if self._group is None else f" --group {shlex.quote(self._group)}"
         return f"`aioraft repair --from {source}{group}`"
@@ -301,15 +299,15 @@ class Quarantine:
         node = self._comparison.node
         where = "" if self._group is None else f"in group {self._group!r}, "
         if majority := self._majority:
-            summary = f"this node differs from {_as_majority(majority)}: run {self._remedy(majority[0])}"
-            return _Standing(1, "minority", where + summary)
+            remedy = self._remedy_for([node]) or f"run {self._command(majority[0])}"
+            return _Standing(1, "minority", f"{where}this node differs from {_as_majority(majority)}: {remedy}")
         alike = voters.ids - differing
         if len(alike) >= voters.quorum and self._agreement.has_majority(alike, voters.quorum):
             who = f"node {min(differing)} differs" if len(differing) == 1 else f"nodes {_listed(differing)} differ"
-            summary = f"{who} from a majority that agrees with this node: run {self._remedy(node)}"
-            return _Standing(0, "majority", where + summary)
-        summary = f"no majority is known to agree: choose the correct node, and run {self._remedy('NODE')}"
-        return _Standing(2, "split", where + summary)
+            remedy = self._remedy_for(differing) or f"run {self._command(node)}"
+            return _Standing(0, "majority", f"{where}{who} from a majority that agrees with this node: {remedy}")
+        remedy = f"choose the correct node, and run {self._command('NODE')}"
+        return _Standing(2, "split", f"{where}no majority is known to agree: {remedy}")
 
     def show_standing(self, group: str | None, standing: _Standing | None) -> None:
         """In the main log: record the standing of the node's replica of `group`, and show the worst in the status."""

@@ -33,8 +33,15 @@ _SUSPECT_PART: Final = "differs by release from"
 """The part of an announcement that lists the differing peers that are suspect. Such a peer may not know that the
 releases have differed, if it ran aioraft 0.6.0 then."""
 
+_KEPT_PART: Final = "has a write that failed on"
+"""The part of an announcement that lists the peers which may have failed a write that its sender has applied."""
+
 _SETTLE_S: Final = 2.0
 """A source must have been the choice for this long, because replicas finish the scan of a range at different times."""
+
+_TURN_S: Final = 60.0
+"""If no two voters agree, only enough of them repair at once to form a majority. The others wait this long, and then
+find that majority, unless one of the first could not be repaired."""
 
 _INTERVAL_S: Final = 300.0
 _INTERVAL_PER_DURATION: Final = 20
@@ -68,6 +75,8 @@ class ReleaseRepair:
         """For each suspect peer, the last index at which the releases were seen to differ."""
         self._failed_alone: set[int] = set()
         """The peers that may have failed a write which this replica has applied."""
+        self._keepers: set[int] = set()
+        """The peers that have announced such a write of their own."""
         self._source: int | None = None
         self._source_since_s = math.inf
         self._repairing: asyncio.Task[None] | None = None
@@ -92,9 +101,12 @@ class ReleaseRepair:
 
     # What the comparisons have found. Called inside `apply`.
 
-    def announced_parts(self, differing: Iterable[int]) -> dict[str, Sequence[int]]:
+    def announced_parts(self, differing: Sequence[int]) -> dict[str, Sequence[int]]:
         """Return what this node adds to its announcements, given the peers from which it differs."""
-        return {_SUSPECT_PART: [peer for peer in differing if peer in self._suspects]}
+        return {
+            _SUSPECT_PART: [peer for peer in differing if peer in self._suspects],
+            _KEPT_PART: [peer for peer in differing if peer in self._failed_alone],
+        }
 
     def receive(self, node: int, parts: Mapping[str, Sequence[Any]]) -> None:
         """Update the suspects, before a report or an announcement of `node` is compared."""
@@ -110,6 +122,9 @@ class ReleaseRepair:
                     self._suspects[peer] = applied
         if self._comparison.node in parts.get(_SUSPECT_PART, ()):
             self._suspects.setdefault(node, applied)
+        self._keepers.discard(node)
+        if self._comparison.node in parts.get(_KEPT_PART, ()):
+            self._keepers.add(node)
         self._store()
 
     def on_failed_alone(self, peer: int) -> None:
@@ -137,25 +152,37 @@ class ReleaseRepair:
         """Return the peers whose difference must not make this node unready, because that would stop the rollout."""
         return set(self._suspects) if self._are_releases_mixed() else set()
 
-    def review(self, voters: Voters, majority: list[int], agreement: Agreement) -> str | None:
-        """Begin a repair if one is due. While one runs, return why the replica answers no calls.
+    def describe_remedy(self, outvoted: Iterable[int]) -> str | None:
+        """Return what becomes of these outvoted nodes, which may be this one; None if releases are not the cause."""
+        node = self._comparison.node
+        outvoted = set(outvoted)
+        peers = set(self._comparison.differing_peers()) if node in outvoted else outvoted
+        if not self._suspects.keys() >= peers:
+            return None
+        keepers = outvoted & (self._keepers | ({node} if self._failed_alone else set[int]()))
+        if not keepers:
+            return "the members have run different releases of SQLite, so the replicas will repair themselves"
+        return (
+            f"node {min(keepers)} has applied a write that failed on another release of SQLite. Once all nodes run the "
+            f"same one, `aioraft repair --from {min(keepers)}` keeps that write, and any other source loses it"
+        )
 
-        `majority` has the voters that outvote this replica, if any do.
-        """
-        if self._repairing is None:
-            now_s = runtime.monotonic()
-            sources = self._sources(voters, majority, agreement)
-            source = min(voters.available.intersection(sources), default=None)
-            if source != self._source:
-                self._source = source
-                self._source_since_s = now_s
-            due_s = max(self._source_since_s + _SETTLE_S, self._retry_at_s)
-            if self._are_releases_mixed():
-                due_s = max(due_s, self._next_while_mixed_s)
-            if source is None or now_s < due_s or self._driver is None:
-                return None
+    def review(self, voters: Voters, majority: list[int], agreement: Agreement) -> None:
+        """Begin a repair if one is due. `majority` has the voters that outvote this replica, if any do."""
+        if self._repairing is not None or self._driver is None:
+            return
+        now_s = runtime.monotonic()
+        sources = self._sources(voters, majority, agreement)
+        source = min(voters.available.intersection(sources), default=None)
+        if source != self._source:
+            self._source = source
+            self._source_since_s = now_s
+        is_first_turn = majority or self._comparison.node in sorted(voters.ids - {source})[: voters.quorum - 1]
+        due_s = max(self._source_since_s + (_SETTLE_S if is_first_turn else _TURN_S), self._retry_at_s)
+        if self._are_releases_mixed():
+            due_s = max(due_s, self._next_while_mixed_s)
+        if source is not None and now_s >= due_s:
             self._repairing = start_task(self._repair(self._driver, source, sources), name="aioraft release repair")
-        return f"node {self._comparison.node} is replacing its database, which another release of SQLite has changed"
 
     def _sources(self, voters: Voters, majority: list[int], agreement: Agreement) -> list[int]:
         """Return the peers whose common state this replica should take; empty if it must keep its own."""
@@ -165,39 +192,50 @@ class ReleaseRepair:
         is_split = voters.available >= voters.ids and agreement.is_fully_split(voters.ids)
         if not majority and is_split and voters.leader is not None and voters.leader in differing:
             sources = [voters.leader]
-        is_by_release = self._suspects.keys() >= {*sources}
+        is_by_release = self._comparison.proven_peers().intersection(self._suspects).issuperset(sources)
         # That write may have been acknowledged, and would be lost.
         has_own_write = not self._failed_alone.isdisjoint(sources)
         return sources if is_by_release and not has_own_write else []
 
     async def _repair(self, driver: DriverHandle, source: int, sources: list[int]) -> None:
         """Take the state of `source`, unless a last comparison shows a write that only this replica has applied."""
-        began_s = runtime.monotonic()
-        fields = {"aioraft": {"node": self._comparison.node, "peer": source}}
+        node = self._comparison.node
         try:
-            # The driver has stopped this node's writes before it answers, so the comparison covers every write that
-            # this replica can have acknowledged.
+            driver.pause_commands(f"node {node} is replacing its database, which another release of SQLite has changed")
+            # The driver has paused the commands before it answers, so the comparison covers every write that this
+            # replica can have acknowledged.
             await driver.read_barrier(_COMPARISON_TIMEOUT_S)
             await self._comparison.compare_with(source, _COMPARISON_TIMEOUT_S)
-            if self._failed_alone.isdisjoint(sources) and (difference := self._comparison.describe(source)):
-                index = await driver.repair(source, _REPAIR_TIMEOUT_S)
-                _log.warning(
-                    "node %d has replaced its database with that of node %d, as of entry %d, because the members have "
-                    "run different releases of SQLite, and %s",
-                    self._comparison.node,
-                    source,
-                    index,
-                    difference,
-                    extra=fields,
-                )
+            if self._failed_alone.isdisjoint(sources) and source in self._comparison.proven_peers():
+                await self._replace_state(driver, source)
         except (RaftError, TimeoutError) as error:
             self._retry_at_s = runtime.monotonic() + _RETRY_S
+            fields = {"aioraft": {"node": node, "peer": source}}
             _log.warning("the database was not repaired from node %d: %r", source, error, extra=fields)
+        finally:
+            driver.pause_commands(None)
+            self._repairing = None
+            self._source = None
+        self._on_change()
+
+    async def _replace_state(self, driver: DriverHandle, source: int) -> None:
+        """Replace the database by that of `source`, and log what has differed."""
+        difference = self._comparison.describe(source)
+        began_s = runtime.monotonic()
+        try:
+            index = await driver.repair(source, _REPAIR_TIMEOUT_S)
         finally:
             now_s = runtime.monotonic()
             self._next_while_mixed_s = now_s + max(_INTERVAL_S, _INTERVAL_PER_DURATION * (now_s - began_s))
-            self._repairing = self._source = None
-        self._on_change()
+        _log.warning(
+            "node %d has replaced its database with that of node %d, as of entry %d, because the members have run "
+            "different releases of SQLite, and %s",
+            self._comparison.node,
+            source,
+            index,
+            difference,
+            extra={"aioraft": {"node": self._comparison.node, "peer": source}},
+        )
 
     def _are_releases_mixed(self) -> bool:
         """Whether a connected peer runs another release of SQLite."""

@@ -39,6 +39,17 @@ impl DriverHandle {
         self.call(py, Call::Snapshot, |token| app_channel.inbox.request(Request::Repair { token, source, deadline_ns }))
     }
 
+    /// Make the commands of this node and of its clients wait, until this is called with None. Those that time out
+    /// meanwhile name `reason`.
+    #[pyo3(signature = (reason: "str | None"))]
+    fn pause_commands(&self, py: Python<'_>, reason: Option<String>) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Some(app_channel) = self.app_channel.get() {
+            app_channel.inbox.request(Request::PauseCommands { reason });
+        }
+        Ok(())
+    }
+
     /// Take a snapshot if a replay would apply a command, and keep the log. Does nothing if the node does not run.
     fn checkpoint(&self, py: Python<'_>) -> PyResult<()> {
         self.check_loop(py)?;
