@@ -36,7 +36,7 @@ _SETTLE_S: Final = 0.2
 """A majority must have lasted this long: its members may be about to announce that they differ from each other."""
 
 _REVIEW_INTERVAL_S: Final = 0.25
-_GROUP_REVIEW_INTERVAL_S: Final = 5.0
+_GROUP_REVIEW_INTERVAL_S: Final = 10.0
 """How often a replica that differs checks which peers are connected. Thousands of groups may differ at once."""
 
 _REQUEST_INTERVAL_S: Final = 1.0
@@ -175,13 +175,19 @@ class Quarantine:
             self.review_soon()  # answering a worker's query must not propose
         if self.reason is not None or now_s >= self._first_probe_s + _FIRST_PROBES_S or self._driver is None:
             return self.reason, False
-        voters = self._voters(self._driver)
-        awaited = voters.ids if self._needs_comparison else self._comparison.awaited_peers()
+        if not self._may_be_quarantined_soon(self._voters(self._driver)):
+            self._first_probe_s = -math.inf  # later comparisons delay no probe
+            return None, False
+        return None, True
+
+    def _may_be_quarantined_soon(self, voters: Voters) -> bool:
+        """Whether the first probe's comparison, or the verdict on it, is in progress and could still quarantine."""
         peers = (voters.ids & voters.available) - {self._comparison.node}
-        possible_witnesses = peers & (awaited | self._comparison.proven_peers())
+        is_unsent = self._needs_comparison and self._requested_s == -math.inf
+        awaited = peers if is_unsent else peers & self._comparison.awaited_peers()
         is_settling = self._outvoted_since_s < math.inf and not self._majority
-        is_undecided = bool(peers & awaited) or self._must_announce() or is_settling
-        return None, is_undecided and len(possible_witnesses) >= voters.quorum
+        is_in_progress = bool(awaited) or self._must_announce() or is_settling
+        return is_in_progress and len(awaited | (peers & self._comparison.proven_peers())) >= voters.quorum
 
     # The decision
 
