@@ -9,6 +9,7 @@ import pytest
 import aioraft
 from aioraft._binding._replica._checks._agreement import Agreement
 from aioraft._binding._replica._checks._snapshot_check import SnapshotCheck
+from aioraft._binding._replica._checks._state_comparison import StateComparison
 from aioraft._web._report import why_not_ready
 from aioraft.objects import Objects
 from aioraft.testing import Cluster, _cluster
@@ -297,7 +298,15 @@ async def test_a_result_alone_is_only_reported():
         assert await unready(cluster) == []
 
 
-async def test_a_migration_whose_replicas_converge_later_quarantines_nobody(tmp_path, caplog):
+async def test_a_migration_whose_replicas_converge_later_quarantines_nobody(tmp_path, caplog, monkeypatch):
+    adopt_state = StateComparison._adopt_state
+
+    def adopt_late(*arguments):
+        """As with a large state."""
+        asyncio.get_running_loop().call_later(5, adopt_state, *arguments)
+
+    monkeypatch.setattr(StateComparison, "_adopt_state", adopt_late)
+
     def migrated():
         class Account(account(1)):
             opening: int = 0
@@ -311,8 +320,6 @@ async def test_a_migration_whose_replicas_converge_later_quarantines_nobody(tmp_
         for number in 1, 2, 3:
             await cluster.nodes[0].objects["it"].deposit(100)
             await cluster.wait_agreement()
-            if number == 3:
-                cluster.delay(0.1)  # the others then need a while to adopt its state
             await (await cluster.restart(number)).ready()
             await asyncio.sleep(COMPARED_S)
         assert [node.objects["it"].opening for node in cluster.nodes] == [300] * 3

@@ -115,7 +115,7 @@ async def test_the_leader_is_the_source_only_if_all_voters_are_connected_and_no_
     async with started(tmp_path, OLD, NEW, NEWEST) as cluster:
         assert (await cluster.leader()).id == 1
         await bill(cluster.nodes[0])
-        await cluster.wait_agreement()
+        await until(lambda: cluster.nodes[1]._copy("a test").quarantine.release_repair._source, "the split is known")
         await cluster.nodes[2].aclose()
         await asyncio.sleep(FOUND_S)
         assert cluster.nodes[1].status().difference
@@ -155,21 +155,24 @@ async def test_such_a_write_counts_even_just_before_the_repair(tmp_path, caplog)
     assert not [it for it in caplog.records if it.levelno == logging.WARNING and "replaced" in it.getMessage()]
 
 
-async def test_a_clients_write_waits_from_the_last_comparison_until_the_repair(tmp_path):
+async def test_a_clients_write_waits_from_the_last_comparison_until_the_repair(tmp_path, monkeypatch):
+    replace_state = _release_repair.ReleaseRepair._replace_state
+    writes = []
+
+    async def write_and_replace(*arguments):
+        writes.append(asyncio.create_task(bill(client, 55)))
+        await asyncio.wait(writes, timeout=1)
+        await replace_state(*arguments)
+
+    monkeypatch.setattr(_release_repair.ReleaseRepair, "_replace_state", write_and_replace)
     async with started(tmp_path, OLD, NEW) as cluster:
-        node = cluster.nodes[0]
-        await bill(node)
-        repair = node._copy("a test").quarantine.release_repair
-        await until(lambda: repair._source, "the choice of a source")
-        async with contextlib.aclosing(cluster.connect([node.address])) as client:
+        async with contextlib.aclosing(cluster.connect([cluster.nodes[0].address])) as client:
             await client._start_for_stale_queries(keeps_host=True)
-            await bill(client, 1)
-            cluster.delay(0.1, source=2, target=1)
-            await until(lambda: repair._repairing, "the repair")
-            await asyncio.sleep(0.3)
-            await bill(client, 55)
+            await bill(client)
+            await until(lambda: writes, "the repair")
+            await writes[0]
         await asyncio.sleep(FOUND_S)
-        assert amounts(cluster)[0] == [50, 51, 95]
+        assert amounts(cluster)[0] == [50, 95]
 
 
 async def test_a_result_that_leaves_equal_rows_does_not_use_up_the_next_repair(tmp_path):
