@@ -102,7 +102,7 @@ async def test_a_changed_command_of_an_object_stops_the_rollout_at_its_first_nod
         ):
             with pytest.raises(aioraft.RaftError, match="node 1 has diverged"):
                 await call
-        waiting = asyncio.ensure_future(rolled_back.objects["it"].balance())
+        waiting = asyncio.ensure_future(rolled_back.objects["it"].balance(timeout=None))
         await rolled_back._core.repair(2, 10)
         assert await waiting == 105
         assert await unready(cluster) == []

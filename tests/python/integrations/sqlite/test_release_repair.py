@@ -53,9 +53,10 @@ def amounts(cluster):
 
 
 async def stay_ready(cluster, seconds):
-    for _ in range(seconds):
-        await asyncio.sleep(1)
-        assert [await why_not_ready(node) for node in cluster.nodes] == [None] * 3
+    """A whole probe would not do: the files of a repair take real time, and meanwhile virtual time runs on."""
+    for _ in range(2 * seconds):
+        await asyncio.sleep(0.5)
+        assert [node._answer_probe()[0] for node in cluster.nodes] == [None] * 3
 
 
 def repairs(caplog):
