@@ -19,7 +19,7 @@ from fastapi.responses import PlainTextResponse
 import aioraft
 import aioraft.asgi
 import aioraft.sqlite
-from aioraft.objects import Dict
+from aioraft.objects import Dict, Table
 from tests.support.documents import text_of
 
 (LINGER_S,) = map(float, re.findall(r"pass `linger=(\d+)`", text_of("docs/guide/deploying.md")))
@@ -81,7 +81,7 @@ def with_till(factor: int) -> FastAPI:
     """Builds with different factors diverge at the first order, although a command's code is all that differs."""
 
     class Till(aioraft.Replicated):
-        orders: aioraft.Table[str, str]
+        orders: Table[str, str]
         total: int = 0
 
         @aioraft.command
