@@ -12,6 +12,8 @@ THIS_RELEASE = str(pathlib.Path(aioraft.__file__).parents[1])
 """The directory of the package under test."""
 PREVIOUS_RELEASE = os.environ.get("AIORAFT_FORMER", "")
 """The directory of the previous release's package, which `make test-deployments` builds."""
+SQLITE_RELEASES = pathlib.Path(__file__).parents[2] / ".tools/sqlite"
+"""`make test-deployments` installs these."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -21,14 +23,8 @@ class Build:
     stores: set[str]
     """The stores to which the clients of this build write."""
     package: str = THIS_RELEASE
-    sqlite: str | None = None
-    """The release of SQLite, which `make test-deployments` installs; None for the system's."""
-
-    @property
-    def variables(self) -> dict[str, str]:
-        """What the build's base image adds to the environment."""
-        library = pathlib.Path(__file__).parents[2] / f".tools/sqlite/{self.sqlite}/lib/libsqlite3.so"
-        return {} if self.sqlite is None else {"LD_PRELOAD": str(library.resolve(strict=True))}
+    sqlite: pathlib.Path | None = None
+    """The SQLite library of the build's base image; None for the system's."""
 
     def on_previous_release(self) -> Build:
         return dataclasses.replace(self, package=PREVIOUS_RELEASE)
@@ -49,7 +45,7 @@ INFLATING_TILL = Build("with_till(factor=100)", {"locks", "orders"})
 
 DATABASE = Build("with_database('001_parcels')", {"locks", "parcels"})
 NEW_MIGRATION = Build("with_database('001_parcels', '002_labels')", {"locks", "parcels", "labels"})
-OLD_SQLITE = dataclasses.replace(DATABASE, sqlite="3.40")
-NEW_SQLITE = dataclasses.replace(DATABASE, sqlite="3.54")
+OLD_SQLITE = dataclasses.replace(DATABASE, sqlite=SQLITE_RELEASES / "3.40/lib/libsqlite3.so")
+NEW_SQLITE = dataclasses.replace(DATABASE, sqlite=SQLITE_RELEASES / "3.54/lib/libsqlite3.so")
 MIGRATION_FAILS_ON_REAL_DATA = Build("with_database('001_parcels', '002_fails_on_real_data')", {"locks", "parcels"})
 MIGRATION_FAILS_ANYWHERE = Build("with_database('001_parcels', '002_fails_anywhere')", {"locks", "parcels"})

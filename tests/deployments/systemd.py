@@ -46,9 +46,13 @@ class Service:
         source = f"from tests.deployments.application import *\n{attribute} = {build.app}\n"
         self.machine.write(f"{directory}/{module}.py", source)
         self.state_directory.mkdir(parents=True, exist_ok=True)
+        variables = guide.parse_variables(self.machine.path(guide.UNIT["EnvironmentFile"]).read_text())
+        if build.sqlite is not None:
+            variables["LD_PRELOAD"] = f"{directory}/libsqlite3.so"
+            self.machine.path(variables["LD_PRELOAD"]).write_bytes(build.sqlite.read_bytes())
         self._main_process = await self.machine.start(
             [str(self.machine.path(program)), application, *options],
-            guide.parse_variables(self.machine.path(guide.UNIT["EnvironmentFile"]).read_text()) | build.variables,
+            variables,
             directory=directory,
             package=build.package,
         )
