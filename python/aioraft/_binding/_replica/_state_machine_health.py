@@ -103,6 +103,8 @@ class MachineHealth:
         """Pass the status to the node's driver, if it has changed."""
         if not self._has_machine:
             return
+        if self.quarantine is not None and self.quarantine.release_repair is not None:
+            self.quarantine.release_repair.on_heartbeat()
         status = MachineStatus(
             folder_bytes=None if self._folder is None else self._folder.measure(driver.applied),
             undeclared_exceptions=self._exceptions,

@@ -100,6 +100,16 @@ async def test_a_difference_that_is_found_after_the_rollout_is_repaired_and_a_la
         assert "diverged" in await why_not_ready(cluster.nodes[0])
 
 
+async def test_a_difference_that_is_found_after_a_rollback_is_repaired(tmp_path):
+    async with started(tmp_path, OLD, OLD, OLD, NEW, OLD) as cluster:
+        await cluster.restart(1)
+        await bill(cluster.nodes[0])
+        await cluster.restart(1)
+        assert amounts(cluster)[0] == [50]
+        await asyncio.sleep(FOUND_S)
+        assert amounts(cluster) == [[40]] * 3
+
+
 async def test_a_difference_from_before_the_releases_were_mixed_needs_the_operator(tmp_path):
     async with started(tmp_path, OLD, OLD, OLD, NEW) as cluster:
         await bill(cluster.nodes[0])

@@ -70,7 +70,7 @@ class ReleaseRepair:
         self._on_change = on_change
         self._driver: DriverHandle | None = None
         self._has_new_release = False
-        """Whether the previous run had another release, and the peers have yet to become suspect for that."""
+        """Whether an earlier run had another release, and the peers have yet to become suspect for that."""
         self._suspects: dict[int, int] = {}
         """For each suspect peer, the last index at which the releases were seen to differ."""
         self._failed_alone: set[int] = set()
@@ -92,12 +92,28 @@ class ReleaseRepair:
         """At startup: load what the previous run has stored."""
         if _MEMO in memos:
             self._stored = memos[_MEMO]
-            release, suspects, failed_alone = json.loads(self._stored)
-            self._has_new_release = release != self._release
+            release, has_new_release, suspects, failed_alone = json.loads(self._stored)
+            self._has_new_release = has_new_release or release != self._release
             self._suspects = {int(peer): index for peer, index in suspects.items()}
             self._failed_alone = set(failed_alone)
-        else:
+        self._store()
+
+    def on_heartbeat(self) -> None:
+        """Update the suspects. The releases may be equal again before the next comparison."""
+        if self._stored:  # otherwise `begin` has yet to load them
+            self._observe_releases()
             self._store()
+
+    def _observe_releases(self) -> None:
+        """Make the peers suspect if the releases differ now, or this node's has changed."""
+        if self._driver is None or not (self._has_new_release or self._are_releases_mixed()):
+            return
+        differing = self._comparison.differing_peers()
+        for peer in self._comparison.peers():
+            self._has_new_release = False
+            # A difference from before the releases were mixed has another cause.
+            if peer in self._suspects or peer not in differing:
+                self._suspects[peer] = plain_index(self._driver.applied)
 
     # What the comparisons have found. Called inside `apply`.
 
@@ -110,18 +126,9 @@ class ReleaseRepair:
 
     def receive(self, node: int, parts: Mapping[str, Sequence[Any]]) -> None:
         """Update the suspects, before a report or an announcement of `node` is compared."""
-        if self._driver is None:
-            return
-        applied = plain_index(self._driver.applied)
-        if self._has_new_release or self._are_releases_mixed():
-            self._has_new_release = False
-            differing = self._comparison.differing_peers()
-            for peer in self._comparison.peers():
-                # A difference from before the releases were mixed has another cause.
-                if peer in self._suspects or peer not in differing:
-                    self._suspects[peer] = applied
-        if self._comparison.node in parts.get(_SUSPECT_PART, ()):
-            self._suspects.setdefault(node, applied)
+        self._observe_releases()
+        if self._driver is not None and self._comparison.node in parts.get(_SUSPECT_PART, ()):
+            self._suspects.setdefault(node, plain_index(self._driver.applied))
         self._keepers.discard(node)
         if self._comparison.node in parts.get(_KEPT_PART, ()):
             self._keepers.add(node)
@@ -141,7 +148,7 @@ class ReleaseRepair:
 
     def _store(self) -> None:
         """Write the memo, if it has changed."""
-        memo = json.dumps([self._release, self._suspects, sorted(self._failed_alone)]).encode()
+        memo = json.dumps([self._release, self._has_new_release, self._suspects, sorted(self._failed_alone)]).encode()
         if self._driver is not None and memo != self._stored:
             self._stored = memo
             self._driver.store_memo(_MEMO, memo)
