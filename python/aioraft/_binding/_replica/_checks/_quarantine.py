@@ -21,7 +21,7 @@ from ...._core import DriverHandle
 from ..._errors import FatalError, NodeClosedError, ReadTimeoutError, WrongLoopError
 from ..._runtime import runtime
 from ..._runtime._coalesced_timeouts import call_later_weakly
-from ..._wire._status import from_driver
+from ..._wire._status import PeerStatus, Status, from_driver
 from ._agreement import Agreement, Voters
 from ._digests import DIFFERING_PART
 from ._release_repair import ReleaseRepair
@@ -262,8 +262,9 @@ class Quarantine:
     def _voters(self, driver: DriverHandle) -> Voters:
         """Return the voters of this log, and which members could serve in place of this node."""
         status = from_driver(driver.status())
-        ids = {member.id for member in (status, *status.peers) if member.votes}
-        available = {member.id for member in (status, *status.peers)}
+        members: list[Status | PeerStatus] = [status, *status.peers]
+        ids = {member.id for member in members if member.votes}
+        available = {member.id for member in members}
         if runtime.monotonic() >= self._started_s + _RECONNECT_S:
             # Only the main log's status has the connections.
             node_driver = (self._of_main_log or self)._driver or driver
