@@ -47,6 +47,21 @@ async def start(machines, service, **options):
     return programs
 
 
+async def deploy(machine, service, **options):
+    """Restart a machine with this service, and return its program once it works."""
+    await machine.stop()
+    [program] = await start([machine], service, **options)
+    assert program.hosts
+    return program
+
+
+async def lead(machines, number):
+    """Make the machine with this number the leader."""
+    await machines[number - 1].call(lambda node: node.ready())
+    [leader] = [machine for machine in machines if machine.node is not None and machine.node.status().role == "leader"]
+    await leader.call(lambda node: node.transfer_leader(number))
+
+
 async def lock(worker):
     async with worker.lock("cron", timeout=20):
         pass

@@ -15,11 +15,10 @@ import threading
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from .. import ConfigError, Entry, FatalError, RaftError, StateMachine
+from .. import ConfigError, Entry, FatalError, StateMachine
 from .._binding._runtime import runtime
 from .._binding._runtime._sqlite_fork_gate import fork_gate
 from .._binding._shortages import DescriptorShortage, run_retryable
-from .._core import inspect
 from ._compared_tables import comparable_content
 from ._configuration import Configuration, provide_temporary_directory
 from ._connections import Writer, connect
@@ -52,7 +51,7 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 
 
 class UnusedDatabase(Exception):
-    """A node that never got an entry has another `schema[1]` now, perhaps because the cluster refused the first one."""
+    """A file that has never had an entry has another `schema[1]` than this build, as after a rollback."""
 
 
 class Store:
@@ -135,8 +134,8 @@ class Store:
         try:
             self._check_stored_schema(self._writer)
         except ConfigError:
-            # If neither the database nor the Raft log has ever had an entry, the file can be created again.
-            if self.position() is None and _has_empty_log(self._path.parents[1]):
+            # The file can be created again. The node then checks whether the cluster is bound to the old SQL (rule E23).
+            if self.position() is None:
                 raise UnusedDatabase from None
             raise
 
@@ -410,13 +409,3 @@ class Store:
                 yield writer.internal_cursor
             finally:
                 writer.text_factory = text_factory
-
-
-def _has_empty_log(data_dir: pathlib.Path) -> bool:
-    """Whether the node's Raft log is known to have never had an entry."""
-    try:
-        report = inspect(str(data_dir))
-    except RaftError:
-        return False
-    log = None if report["damage"] else report["log"]
-    return log is not None and log["last_index"] <= 1  # a log begins after index 1

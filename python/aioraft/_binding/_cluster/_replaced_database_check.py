@@ -2,6 +2,8 @@
 
 A `Database` compacts its log rarely, so often no snapshot shows a new build that the log is not its own. That build
 would apply SQL commands as if they were its own. Its first snapshot would then keep the `Database` from starting again.
+
+This is for a directory that a release before 0.7.0 has used last. Any other records its `MachineKind`.
 """
 
 from __future__ import annotations
@@ -10,8 +12,7 @@ import contextlib
 import pathlib
 from typing import Final
 
-from .._errors import FatalError
-from .._replica._machine_record import MANUAL_PAGE
+from .._replica._machine_record import database_replaced_error
 from .._runtime._sqlite_fork_gate import fork_gate
 from .._wire._entries import plain_index
 from ._state_machine_folder import FOLDER_NAME
@@ -34,11 +35,7 @@ def refuse_if_database_is_replaced(data_dir: str, snapshot_index: int) -> None:
     """
     path = pathlib.Path(data_dir, FOLDER_NAME, _FILE_NAME)
     if path.exists() and plain_index(_last_applied_index(path)) > plain_index(snapshot_index):
-        raise FatalError(
-            f"the log in {data_dir} has the SQL commands of a Database, and this node was started with another state "
-            f"machine: start it with state_machine=aioraft.sqlite.Database ({MANUAL_PAGE})",
-            False,
-        )
+        raise database_replaced_error(data_dir)
 
 
 def _last_applied_index(path: pathlib.Path) -> int:

@@ -15,15 +15,16 @@ import contextlib
 from ..._core import DriverHandle
 from .._errors import FatalError, NodeClosedError
 from .._runtime._futures import has_succeeded
-from ._machine_record import MachineRecord
+from ._machine_record import MachineKind, MachineRecord
 
 
 class FirstUse:
     """Follows the state machine of one node's main log until it is in use, and then records that."""
 
-    def __init__(self, data_dir: str | None, *, has_durable_state: bool) -> None:
+    def __init__(self, data_dir: str | None, kind: MachineKind, *, has_durable_state: bool) -> None:
         """`has_durable_state`: the state machine has stored the effect of an entry by itself."""
         self._data_dir = data_dir
+        self._kind = kind
         self.has_initial_state = not has_durable_state
         """Whether the state machine has received no command, upgrade or state from a snapshot."""
         is_required = data_dir is not None and MachineRecord.read(data_dir) is MachineRecord.REQUIRED
@@ -53,21 +54,19 @@ class FirstUse:
         if not self.has_initial_state:
             return
         self.has_initial_state = False
-        if not self._is_in_use:
-            self._mark_in_use()
-            if self._driver is not None:
-                with contextlib.suppress(NodeClosedError, FatalError):
-                    self._driver.set_machine_used()
+        self._mark_in_use()
+        if self._driver is not None:
+            with contextlib.suppress(NodeClosedError, FatalError):
+                self._driver.set_machine_used()
 
     def record_start(self) -> None:
         """Store the directory's record after a successful start, and keep it up to date. Raises OSError.
 
         Call this only once the node has restored its state: a rejected build must not lock out the previous one.
         """
-        is_unused = self.is_unused()
+        self.is_unused()  # it asks the driver
         self._is_accepted = True
-        if self._data_dir is not None:
-            (MachineRecord.ADDED if is_unused else MachineRecord.REQUIRED).write(self._data_dir)
+        self._store()
         self._review_when_led()
 
     def _review_when_led(self, wait: asyncio.Future[None] | None = None) -> None:
@@ -81,7 +80,18 @@ class FirstUse:
 
     def _mark_in_use(self) -> None:
         self._is_in_use = True
-        if self._is_accepted and self._data_dir is not None:
+        if self._is_accepted:
             # If this fails, the log and the snapshot still show the state machine to a node that lacks it.
             with contextlib.suppress(OSError):
-                MachineRecord.REQUIRED.write(self._data_dir)
+                self._store()
+
+    def _store(self) -> None:
+        """Write the directory's record. A peer's use says nothing about the kind: this build may be the wrong one."""
+        if self._data_dir is None:
+            return
+        if not self.has_initial_state:
+            self._kind.write(self._data_dir)
+        elif self._is_in_use:
+            MachineRecord.REQUIRED.write(self._data_dir)
+        else:
+            MachineRecord.ADDED.write(self._data_dir)

@@ -1,8 +1,11 @@
 //! Holds the first commands for a state machine that was added to a running cluster (rule D8).
 //!
 //! A member without the state machine stops at the first command for it, and from then on no member can return to a
-//! build without it. So a node proposes such a command only once no connected member states that it has none.
+//! build without it. So a node proposes such a command only once all connected members state that they have the same.
 //! A leader checks again, because the proposing node may just have started, and not be connected to all members yet.
+//!
+//! The leader precedes that command with an *introduction*: entries that record the state machine's first SQL, and that
+//! upgrade it to the members' version, as in a new cluster. Any earlier, they would end the possibility of a rollback.
 //!
 //! Only the engine of the main log takes part.
 
@@ -10,11 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::engine::main_loop::pending_calls::Waiter;
+use crate::engine::upgrades::ballot::Decision;
 use crate::engine::{Engine, NodeId};
 use crate::state::command::{Command, CommandKind};
 use crate::state::epoch;
 use crate::state::membership::Identities;
-use crate::state::versions;
+use crate::state::versions::{self, MachineMismatch, SqlDigest, Version};
 
 /// How far a node's state machine has been introduced. Nodes state this in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -39,11 +43,24 @@ impl MachineStage {
     }
 }
 
+/// What a node states about its state machine.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StatedMachine {
+    /// How far it has been introduced.
+    pub stage: MachineStage,
+    /// Its SQL for the first version; 0 if it has none.
+    pub first_sql: SqlDigest,
+    /// The newest version that it knows.
+    pub known_version: Version,
+}
+
 /// Why the first command cannot be proposed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FirstCommandObstacle {
     /// These members state that they have no state machine.
     Lacking(Vec<NodeId>),
+    /// These members have another one than this node.
+    Differing(Vec<NodeId>, MachineMismatch),
     /// This node is not connected to enough members to tell.
     TooFewConnected,
 }
@@ -51,13 +68,14 @@ pub enum FirstCommandObstacle {
 impl fmt::Display for FirstCommandObstacle {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "the first command for the new state machine waits ")?;
-        match self {
-            Self::Lacking(members) => {
-                let names = members.iter().map(|id| format!("node {id}")).collect::<Vec<_>>().join(" and ");
-                write!(out, "for {names}, whose build has none: finish the deployment, or roll it back")
-            }
-            Self::TooFewConnected => write!(out, "until this node is connected to a majority and has a leader"),
-        }
+        let (members, what) = match self {
+            Self::Lacking(members) => (members, "none"),
+            Self::Differing(members, MachineMismatch::Kind) => (members, "another kind of state machine"),
+            Self::Differing(members, MachineMismatch::Schema) => (members, "another schema[1]"),
+            Self::TooFewConnected => return write!(out, "until this node is connected to a majority and has a leader"),
+        };
+        let names = members.iter().map(|id| format!("node {id}")).collect::<Vec<_>>().join(" and ");
+        write!(out, "for {names}, whose build has {what}: finish the deployment, or roll it back")
     }
 }
 
@@ -73,7 +91,11 @@ pub struct HeldCommand {
 pub(in crate::engine) struct FirstCommand {
     own: MachineStage,
     /// What each peer has stated in its last handshake.
-    peers: BTreeMap<NodeId, MachineStage>,
+    peers: BTreeMap<NodeId, StatedMachine>,
+    /// The newest version that this node's build knows.
+    known_version: Version,
+    /// The term in which this node, as the leader, has appended the introduction.
+    introduced_in_term: u64,
     /// Whether the cluster has a state machine, which is unused as far as this node knows.
     is_awaited: bool,
     /// For this many ticks, a member that is not connected may only be reconnecting, and does not count as down.
@@ -95,17 +117,24 @@ impl FirstCommand {
     }
 
     fn stage_of(&self, peer: NodeId) -> MachineStage {
-        self.peers.get(&peer).copied().unwrap_or_default()
+        self.peers.get(&peer).map_or_default(|stated| stated.stage)
     }
 }
 
+/// Whether an entry of this kind ends the possibility to roll the state machine back.
+fn uses_machine(kind: CommandKind) -> bool {
+    kind.is_for_application() || kind == CommandKind::Upgrade
+}
+
 impl Engine {
-    /// Sets the stage with which this node starts. Call this after [`Self::admit_application`].
-    pub fn set_machine_stage(&mut self, stage: MachineStage) {
+    /// Sets the stage with which this node starts, and the newest version that its build knows. Call this after
+    /// [`Self::admit_application`].
+    pub fn set_machine_stage(&mut self, stage: MachineStage, known_version: Version) {
         // Only a state machine in use leaves a metadata snapshot or a version upgrade.
         let has_traces = self.snapshots.is_metadata_snapshot || self.versions().newest() > versions::FIRST;
         self.first_command = FirstCommand {
             own: if stage.is_unused() && has_traces { MachineStage::InUse } else { stage },
+            known_version,
             reconnect_ticks: self.settings.election_ticks,
             is_durable: self.snapshots.takes_metadata_snapshots,
             ..FirstCommand::default()
@@ -119,8 +148,8 @@ impl Engine {
     }
 
     /// Records what `peer` has stated in its handshake.
-    pub fn set_peer_machine_stage(&mut self, peer: NodeId, stage: MachineStage) {
-        self.first_command.peers.insert(peer, stage);
+    pub fn set_peer_machine(&mut self, peer: NodeId, stated: StatedMachine) {
+        self.first_command.peers.insert(peer, stated);
         self.review_machine_stages();
     }
 
@@ -137,7 +166,7 @@ impl Engine {
         if kind.is_for_application() && epoch::qualify(index, term) <= self.first_command.rejected_through {
             return self.first_command.withholds_rejected;
         }
-        if kind.is_for_application() || kind == CommandKind::Upgrade {
+        if uses_machine(kind) {
             self.handle_machine_used();
         }
         false
@@ -159,7 +188,8 @@ impl Engine {
     /// The cluster is formed. It began with the state machine if one of its initial members had it.
     pub(in crate::engine) fn decide_machine_stages(&mut self, initial_members: &Identities) {
         let FirstCommand { own, peers, .. } = &mut self.first_command;
-        for (id, stage) in peers.iter_mut().chain([(&self.id, own)]) {
+        let peer_stages = peers.iter_mut().map(|(id, stated)| (id, &mut stated.stage));
+        for (id, stage) in peer_stages.chain([(&self.id, own)]) {
             if *stage == MachineStage::Undecided {
                 *stage = if initial_members.contains_key(id) { MachineStage::InUse } else { MachineStage::Added };
             }
@@ -170,14 +200,14 @@ impl Engine {
     /// Derives from all stages whether commands must wait, and which kind of snapshots this node takes.
     fn review_machine_stages(&mut self) {
         let state = &mut self.first_command;
-        let is_used_by_peer = state.peers.values().any(|stage| *stage == MachineStage::InUse);
+        let is_used_by_peer = state.peers.values().any(|stated| stated.stage == MachineStage::InUse);
         if state.own.is_unused() && is_used_by_peer {
             state.own = MachineStage::InUse;
         }
         state.is_awaited = match state.own {
             MachineStage::Undecided | MachineStage::Added => true,
             // A client of the new build may send its command through a node of the previous one.
-            MachineStage::Absent => !is_used_by_peer && state.peers.values().any(|stage| stage.is_unused()),
+            MachineStage::Absent => !is_used_by_peer && state.peers.values().any(|stated| stated.stage.is_unused()),
             MachineStage::Unstated | MachineStage::InUse => false,
         };
         // A build without the state machine could not start from a metadata snapshot.
@@ -185,12 +215,18 @@ impl Engine {
         self.release_held_commands();
     }
 
-    /// The connection to `peer` has ended. If it has no state machine, it gets an election timeout to return: a broken
-    /// connection, or a takeover by another worker, must not end the wait.
+    /// The connection to `peer` has ended. If it lacks this state machine, it gets an election timeout to return: a
+    /// broken connection, or a takeover by another worker, must not end the wait.
     pub(in crate::engine) fn await_reconnect(&mut self, peer: NodeId) {
-        if self.first_command.stage_of(peer) == MachineStage::Absent {
+        if self.first_command.stage_of(peer) == MachineStage::Absent || self.mismatch_with(peer).is_some() {
             self.first_command.reconnect_ticks = self.settings.election_ticks;
         }
+    }
+
+    /// How the unused state machine of `peer` differs from this node's.
+    fn mismatch_with(&self, peer: NodeId) -> Option<MachineMismatch> {
+        let stated = self.first_command.peers.get(&peer).filter(|stated| stated.stage.is_unused())?;
+        MachineMismatch::between(self.first_sql(), stated.first_sql)
     }
 
     /// Counts down the time to reconnect, and forgets what removed members have stated.
@@ -210,14 +246,16 @@ impl Engine {
             return None;
         }
         let mut lacking = Vec::new();
+        let mut differing = BTreeMap::new();
         let mut disconnected = BTreeSet::new();
         let mut has_unknown_build = false;
         for member in self.membership().members.keys().copied() {
             let stage = if member == self.id { state.own } else { state.stage_of(member) };
             let is_connected = member == self.id || self.peers.connected.contains(&member);
             let may_reconnect = !is_connected && state.reconnect_ticks > 0;
-            if stage == MachineStage::Absent && (is_connected || may_reconnect) {
-                lacking.push(member);
+            if is_connected || may_reconnect {
+                lacking.extend((stage == MachineStage::Absent).then_some(member));
+                differing.extend(self.mismatch_with(member).map(|mismatch| (member, mismatch)));
             }
             if !is_connected {
                 disconnected.insert(member);
@@ -227,9 +265,39 @@ impl Engine {
         if !lacking.is_empty() {
             return Some(FirstCommandObstacle::Lacking(lacking));
         }
+        if let Some((_, &mismatch)) = differing.first_key_value() {
+            return Some(FirstCommandObstacle::Differing(differing.into_keys().collect(), mismatch));
+        }
         // The members that this node cannot reach may all lack the state machine. The cluster must survive their stop.
         let is_certain = self.knows_members() && !has_unknown_build && self.has_quorum_without(&disconnected);
-        (!is_certain).then_some(FirstCommandObstacle::TooFewConnected)
+        // Only the application can tell whether the snapshot has a state, and so whether the state machine is in use.
+        let has_restored = self.applier.queue.applied >= self.snapshots.newest_index();
+        (!is_certain || !has_restored).then_some(FirstCommandObstacle::TooFewConnected)
+    }
+
+    /// As the leader: the entries that must precede `commands`, if the first command is among them. Once they are
+    /// appended, call [`Self::note_introduction`]. A later leader may repeat them, which has no effect.
+    #[inline]
+    pub(super) fn introduction_for(&self, commands: &[Command]) -> Vec<Command> {
+        let state = &self.first_command;
+        let is_due = state.own == MachineStage::Added
+            && state.introduced_in_term != self.raw.raft.term
+            && commands.iter().any(|command| uses_machine(command.kind()));
+        if !is_due {
+            return Vec::new();
+        }
+        // A member that is down delays nothing. If it returns with a build that does not fit, it cannot continue.
+        let connected = self.peers.connected.iter().filter_map(|peer| state.peers.get(peer));
+        let peer_versions = connected.filter(|stated| stated.stage.is_unused()).map(|stated| stated.known_version);
+        let lowest = peer_versions.fold(state.known_version, Version::min);
+        let sql = self.first_sql();
+        let record = (sql != 0).then(|| Decision::for_first_version(sql).to_command());
+        record.into_iter().chain((versions::FIRST + 1..=lowest).map(versions::upgrade_to)).collect()
+    }
+
+    /// This leader has appended the introduction.
+    pub(super) fn note_introduction(&mut self) {
+        self.first_command.introduced_in_term = self.raw.raft.term;
     }
 
     /// Whether `command` must be passed to [`Self::hold_command`] instead of being proposed. The commands of a
@@ -250,7 +318,7 @@ impl Engine {
 
     #[inline]
     fn is_first_command(&self, command: &Command) -> bool {
-        self.first_command.is_awaited && command.kind().is_for_application()
+        self.first_command.is_awaited && uses_machine(command.kind())
     }
 
     /// Why a leader must not append this command yet, which another node has forwarded; `None` if it may.

@@ -1,15 +1,36 @@
-//! What a node does about members that lack its state machine (rules D7 to D9). The engine holds the commands.
+//! What a node does about members that lack its state machine (rules D7 to D9, E23). The engine holds the commands.
 
-use crate::engine::{MAIN_LOG, MachineStage, NodeId};
+use crate::engine::{Fault, MAIN_LOG, MachineStage, NodeId, StatedMachine};
 use crate::messages::handshake::{MachinePresence, UpgradeFacts};
 use crate::node::{Node, Routes};
+use crate::state::versions::MachineMismatch;
+
+/// Why a node stops whose state machine differs from the one that `peer` uses.
+pub(super) fn fault_for(peer: NodeId, mismatch: MachineMismatch) -> Fault {
+    match mismatch {
+        MachineMismatch::Kind => Fault::OtherMachine { peer },
+        MachineMismatch::Schema => Fault::OtherSchema { peer },
+    }
+}
 
 impl Node {
-    /// Passes a peer's statement to the engine, and warns if the peer lacks this node's state machine.
+    /// Passes a peer's statement to the engine, and warns if the peer lacks this node's state machine. Stops this node
+    /// if it has added another one than the peer uses.
     pub(in crate::node) fn check_peer_state_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
+        let UpgradeFacts { stage, first_sql, .. } = stated;
+        let mismatch = self.members.borrow().upgrades.mismatch_with(&stated);
+        if let Some(mismatch) = mismatch
+            && stage == MachineStage::InUse
+        {
+            if self.replica.engine.machine_stage().is_unused() {
+                self.fault = Some(fault_for(peer, mismatch));
+                return;
+            }
+            self.warn_of_other_machine(peer);
+        }
         self.raise_rejected_through(stated.rejected_through);
-        let stage = stated.stage;
-        self.replica.engine.set_peer_machine_stage(peer, stage);
+        let known_version = self.members.borrow().stated_version(peer);
+        self.replica.engine.set_peer_machine(peer, StatedMachine { stage, first_sql, known_version });
         let consequence = match self.replica.engine.machine_stage() {
             MachineStage::InUse => "and will stop at the first command for one",
             MachineStage::Added | MachineStage::Undecided => "so commands for it may have to wait",
@@ -21,6 +42,18 @@ impl Node {
                 peer,
                 "node {peer} runs without a state machine, {consequence}: start it with the same state_machine= as \
                  this node"
+            );
+        }
+    }
+
+    /// Both state machines are in use, so neither side can tell which one is right. Earlier releases have allowed that.
+    fn warn_of_other_machine(&mut self, peer: NodeId) {
+        if self.may_log(("schema", peer)) {
+            tracing::warn!(
+                node = self.id,
+                peer,
+                "node {peer} has another schema[1] or another kind of state machine than this node, so their states may \
+                 differ: replace the member whose build is wrong"
             );
         }
     }

@@ -12,20 +12,12 @@ from aioraft._web._report import why_not_serving
 from aioraft.sqlite import MigrationError, connect
 from aioraft.testing._world._faults import network_partition
 from tests.support.counting_services import SERVICES, WITHOUT_MACHINE, InMemory, Service
-from tests.support.neighbors import Program, hit, lock, play, start, stop
+from tests.support.neighbors import Program, deploy, hit, lead, lock, play, start, stop
 from tests.support.waiting import until
 
 BARE, OBJECTS = WITHOUT_MACHINE.values()
 DATABASE, MEMORY = SERVICES["Database"], SERVICES["memory"]
 TABLE = {"001_hits": "CREATE TABLE hit (at)"}
-
-
-async def deploy(machine, service, **options):
-    """Restart a machine with this service, and return its program once it works."""
-    await machine.stop()
-    [program] = await start([machine], service, **options)
-    assert program.hosts
-    return program
 
 
 async def half_deployed(machines, service, old=BARE):
@@ -45,13 +37,6 @@ async def seconds_of(call):
     began_s = asyncio.get_running_loop().time()
     await call
     return asyncio.get_running_loop().time() - began_s
-
-
-async def lead(machines, number):
-    """Make the machine with this number the leader."""
-    await machines[number - 1].call(lambda node: node.ready())
-    [leader] = [machine for machine in machines if machine.node is not None and machine.node.status().role == "leader"]
-    await leader.call(lambda node: node.transfer_leader(number))
 
 
 @pytest.mark.mostly_slow

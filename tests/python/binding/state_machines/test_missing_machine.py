@@ -10,7 +10,7 @@ import aioraft.sync
 from aioraft._binding._cluster._missing_state_machine_check import check_directory
 from aioraft._binding._replica._machine_record import MachineMissing, MachineRecord
 from aioraft._binding._runtime import runtime
-from tests.support.counting_services import SERVICES, WITHOUT_MACHINE, Service, single_node
+from tests.support.counting_services import SERVICES, WITHOUT_MACHINE, InMemory, Service, single_node
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("no_timed_checkpoints")]
@@ -135,20 +135,59 @@ async def test_a_digest_report_shows_the_state_machine_of_an_earlier_release(fol
         assert await service.count(node) == 1
 
 
-async def test_another_state_machine_is_refused_on_the_commands_of_a_database(folder):
+@pytest.mark.parametrize(
+    ("kind", "record"), [("memory", None), ("no snapshots", None), ("folder", None), ("memory", "required")]
+)
+async def test_another_state_machine_is_refused_on_the_commands_of_a_database(kind, record, folder):
     await run(DATABASE, folder, commands=1)
+    if record is not None:  # as release 0.6.0 has left it
+        (folder / "STATE_MACHINE").write_text(record)
     with pytest.raises(aioraft.FatalError, match="has the SQL commands of a Database"):
-        await run(MEMORY, folder)
+        await run(SERVICES[kind], folder)
     async with single_node(DATABASE, folder) as node:
         assert await DATABASE.count(node) == 1
 
 
-async def test_another_state_machine_follows_a_database_that_was_never_used(folder):
+@pytest.mark.mostly_slow
+@pytest.mark.parametrize("history", ["new", "added", "0.6.0"])
+@pytest.mark.parametrize("kind", ["memory", "memory and objects", "no snapshots", "folder", "external", "SQLite"])
+async def test_a_database_is_refused_on_the_commands_of_another_state_machine(kind, history, folder):
+    service = SERVICES[kind]
+    if history == "added":
+        await run(BARE, folder, snapshot=kind != "no snapshots")
+    await run(service, folder, commands=2)
+    if history == "0.6.0":
+        (folder / "STATE_MACHINE").write_text("required")
+        await run(service, folder)
+    with pytest.raises(aioraft.FatalError, match="belongs to another state machine"):
+        await run(DATABASE, folder)
+    async with single_node(service, folder) as node:
+        assert await service.count(node) == 2
+
+
+@pytest.mark.mostly_slow
+@pytest.mark.parametrize("is_rolled_back", [True, False])
+@pytest.mark.parametrize(
+    ("unused", "used"), [("SQLite", "Database"), ("Database", "SQLite"), ("memory", "Database"), ("Database", "memory")]
+)
+async def test_an_added_state_machine_can_be_replaced_until_its_first_command(unused, used, is_rolled_back, folder):
     await run(BARE, folder)
-    await run(DATABASE, folder)
-    await run(MEMORY, folder, commands=1)
-    async with single_node(MEMORY, folder) as node:
-        assert await MEMORY.count(node) == 1
+    await run(SERVICES[unused], folder)
+    if is_rolled_back:
+        await run(BARE, folder)
+    await run(SERVICES[used], folder, commands=1)
+    async with single_node(SERVICES[used], folder) as node:
+        assert await SERVICES[used].count(node) == 1
+
+
+async def test_a_state_machine_in_use_is_not_upgraded_in_a_directory_without_a_record(folder):
+    class Second(InMemory, version=2):
+        pass
+
+    await run(MEMORY, folder, commands=1, snapshot=True)
+    as_of_earlier_release(folder)
+    async with single_node(Service(Second), folder) as node:
+        assert (await node.propose(b"1"), node.status().machine_version) == (2, 1)
 
 
 async def test_a_log_of_an_earlier_release_without_a_state_machine_opens(folder):
