@@ -63,7 +63,8 @@ class DatabaseApplier(ComparedMachine):
         self.slow_write_grace = self._grace = SlowWriteGrace(route.config.election_timeout)
         self.make_durable = self._make_durable
         if raised is not None and route.config.consistency_checks:
-            self.row_checks = RowChecks(self.copies, raised, self._database.scanner, route.config.max_entry_bytes)
+            scanner = self._database.scanner
+            self.row_checks = RowChecks(self.copies, raised, scanner, route.config.max_entry_bytes, self._is_unused)
             self.copies.rows = self.row_checks
         return super().open(route, replay, raised)
 

@@ -61,8 +61,14 @@ class RowChecks:
     """
 
     def __init__(
-        self, comparison: StateComparison, raised: ApplyFailures, scanner: RowScanner, max_entry_bytes: int
+        self,
+        comparison: StateComparison,
+        raised: ApplyFailures,
+        scanner: RowScanner,
+        max_entry_bytes: int,
+        is_unused: Callable[[], bool],
     ) -> None:
+        """Nothing is compared while the database `is_unused`: a deployment may still replace its schema (rule D8)."""
         self.scan = PacedScan(scanner, self._end_scan)
         self.schedule = PassSchedule(runtime.monotonic())
         self.on_equal_state: Callable[[int, int], None] = lambda _peer, _index: None
@@ -70,6 +76,7 @@ class RowChecks:
         self._comparison = comparison
         self._raised = raised
         self._scanner = scanner
+        self._is_unused = is_unused
         self._part_bytes_max = max_entry_bytes // 2
         self._differences = TableDifferences()
         self._shown: dict[int, tuple[str, int]] = {}
@@ -139,7 +146,7 @@ class RowChecks:
             return
         with contextlib.suppress(WrongLoopError):  # this is a forked child
             request = self.schedule.make_request(plain_index(self._driver.applied))
-            if any(self._comparison.peers().values()):
+            if any(self._comparison.peers().values()) and not self._is_unused():
                 _ = self._comparison.announce({REQUEST_PART: request})
             self._set_timer()
 
@@ -148,7 +155,7 @@ class RowChecks:
 
         Called inside `apply`.
         """
-        if self._driver is None or self._is_paused or index <= self._replays_through:
+        if self._driver is None or self._is_paused or index <= self._replays_through or self._is_unused():
             return
         # The parts were decoded from JSON, and `convert` turns their lists back into named tuples.
         if REQUEST_PART in parts:

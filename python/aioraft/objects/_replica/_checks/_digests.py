@@ -42,9 +42,9 @@ class ObjectDigests:
         self._sizes: dict[str, int] = {}
         """The sizes of the fields that were once too long for a comparison."""
 
-    def for_comparison(self, logged: Mapping[str, Fields]) -> Digests:
+    def for_comparison(self, logged: Mapping[str, Fields], *, omits_machine: bool) -> Digests:
         """Return the digests that this replica compares with those of other nodes."""
-        return self._compute(logged, is_check=False, omits_machine=False)[0]
+        return self._compute(logged, is_check=False, omits_machine=omits_machine)[0]
 
     def for_check(self, logged: Mapping[str, Fields], *, omits_machine: bool) -> tuple[Digests, bool]:
         """Return the digests by which a replay is checked, and whether they cover the whole state."""
