@@ -219,6 +219,10 @@ class BuildRefusal(BaseException):
     """
 
 
+class OutdatedBuild(BuildRefusal):
+    """The state machine was upgraded to a version that this build lacks."""
+
+
 class FailedAfterCommit(OSError):
     """Stops a node whose database has committed its entries. The `FatalError` must not offer to skip one."""
 

@@ -84,7 +84,11 @@ impl From<Fault> for Stop {
 
 impl From<Stop> for Fatal {
     fn from(stop: Stop) -> Self {
-        Self { is_disk_failure: matches!(stop, Stop::Storage(_)), ..Self::new(stop.to_string()) }
+        Self {
+            is_disk_failure: matches!(stop, Stop::Storage(_)),
+            is_build_outdated: matches!(stop, Stop::Fault(Fault::RefusedAsOlderBuild { .. })),
+            ..Self::new(stop.to_string())
+        }
     }
 }
 

@@ -231,6 +231,7 @@ impl World {
             StopReason::Closed => None,
             StopReason::Removed(_) => Some(excluded(Exclusion::Removed)),
             StopReason::Superseded(_) => Some(excluded(Exclusion::Superseded)),
+            StopReason::OutdatedBuild(reason) => Some(Fatal { is_build_outdated: true, ..Fatal::new(reason.clone()) }),
             other => Some(Fatal::new(format!("this node cannot continue: {other:?}"))),
         };
         // A node that has closed or was excluded says goodbye, so its peers see a clean end of the connection.

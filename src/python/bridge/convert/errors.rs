@@ -32,6 +32,7 @@ import_exceptions! {
     aioraft._binding._wire._outcomes => DeclinedError,
     aioraft._binding._errors => RaftError,
     aioraft._binding._errors => BuildRefusal,
+    aioraft._binding._errors => OutdatedBuild,
     aioraft._binding._errors => FailedAfterCommit,
     aioraft._binding._errors => ConfigError,
     aioraft._binding._errors => FatalError,

@@ -269,7 +269,8 @@ impl DriverHandle {
     fn fail_all(&self, py: Python<'_>, failure: Option<(Fatal, Option<PyErr>)>) {
         let failure = failure.map(|(reason, cause)| {
             let error = interrupts::build_error(py, || errors::fatal_error(&reason, None));
-            error.set_cause(py, cause);
+            let outdated = || reason.is_build_outdated.then(|| errors::OutdatedBuild::new_err(reason.message.clone()));
+            error.set_cause(py, cause.or_else(outdated));
             (reason, error.into_value(py))
         });
         let mut state = self.state.lock();

@@ -12,7 +12,9 @@ impl Checker for Stops {
 
     fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
-            MachineEvent::Stopped { why: StopReason::Unexpected(reason) } => Err(reason.clone()),
+            MachineEvent::Stopped { why: StopReason::Unexpected(reason) | StopReason::OutdatedBuild(reason) } => {
+                Err(reason.clone())
+            }
             _ => Ok(()),
         }
     }
