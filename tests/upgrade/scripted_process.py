@@ -31,6 +31,7 @@ FIELDS = {
     "state machine": {"count": (int, ...)},
     "second version": {"count": (int, ...)},
     "database": {"count": (int, ...)},
+    "database absent": {"count": (int, ...)},
     "database 2": {"count": (int, ...)},
     "database broken": {"count": (int, ...)},
     "database unique": {"count": (int, ...)},
@@ -145,6 +146,8 @@ if BUILD.startswith("database"):
 
 if BUILD == "database of statements":
     Sum = aioraft.sqlite.Database
+if BUILD == "database absent":
+    Sum = type(None)
 
 
 def stall_until_replaced(node):

@@ -23,3 +23,15 @@ async def test_the_first_command_waits_for_the_members_of_the_previous_release(r
         assert not waiting.done()
         await run.start([3], THIS, "state machine")
         assert await waiting == 1
+
+
+async def test_members_of_the_previous_release_follow_the_introduction(run):
+    await run.start([1, 2, 3], FORMER, "database absent")
+    await run.start([1], THIS, "database 2")
+    await run.start([2, 3], FORMER, "database 2")
+    leader = await run(1, "(await calls.wait_for_leader()).leader")
+    await run(leader, "await calls.transfer_leader(1)")
+    assert await run(2, "await calls.propose(b'5')") == 5
+    await run.roll(FORMER, "database 2")
+    for node in 1, 2, 3:
+        assert await run(node, "[await calls.query(b''), calls.status().machine_version]") == [5, 2]

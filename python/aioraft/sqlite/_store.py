@@ -134,7 +134,7 @@ class Store:
         try:
             self._check_stored_schema(self._writer)
         except ConfigError:
-            # The file can be created again. The node then checks whether the cluster is bound to the old SQL (rule E23).
+            # The file can be created again. The node checks whether the cluster is bound to the old SQL (rule E23).
             if self.position() is None:
                 raise UnusedDatabase from None
             raise

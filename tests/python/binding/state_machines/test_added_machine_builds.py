@@ -8,7 +8,7 @@ import aioraft
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing._world._faults import network_partition
 from tests.support.counting_services import SERVICES, WITHOUT_MACHINE, InMemory, Service
-from tests.support.neighbors import Program, deploy, lead, play, start
+from tests.support.neighbors import Program, deploy, lead, lock, play, start
 
 BARE = WITHOUT_MACHINE["bare"]
 DATABASE, MEMORY = SERVICES["Database"], SERVICES["memory"]
@@ -57,10 +57,10 @@ async def assert_stops(machine, service, reason):
             async with aioraft.Node.from_env(**service.arguments(machine.data_dir)) as worker:
                 await asyncio.wait_for(worker.wait_stopped(), 30)
         stopped.set()
+        await asyncio.Future()
 
     stopped = asyncio.Event()
-    machine.main = fail
-    machine.start()
+    machine.start(fail)
     await asyncio.wait_for(stopped.wait(), 40)
     await machine.stop()
 
@@ -82,6 +82,44 @@ def test_the_first_command_waits_until_all_members_have_the_same_state_machine(o
         await deploy(machines[0], CORRECTED)
         await programs[1](CORRECTED.add)
         assert await counts(machines) == [1, 1, 1]
+
+    play(3, script)
+
+
+def starting_at(total):
+    class Digested(InMemory):
+        def __init__(self):
+            self.total = total
+
+        def state_digest(self):
+            return self.total
+
+    return Digested
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("draft", "corrected"),
+    [
+        (DRAFT, notes(TABLE + "; INSERT INTO note VALUES ('welcome')")),
+        (Service(starting_at(0)), Service(starting_at(1))),
+        (Service(starting_at(0), has_objects=True), Service(starting_at(1), has_objects=True)),
+    ],
+    ids=["rows", "digest", "digest with objects"],
+)
+def test_unused_state_machines_that_differ_have_not_diverged(draft, corrected, caplog):
+    async def script(machines):
+        await start(machines, BARE)
+        await deploy_each(machines, corrected, draft, draft)
+        for _ in range(3):
+            for machine in machines:
+                await machine.call(lock)
+                await machine.call(lambda node: node._copy("a test").copies.request_once())
+            await asyncio.sleep(15)
+        assert "diverged" not in caplog.text
+        programs = await deploy_each(machines, corrected, corrected, corrected)
+        await programs[0](propose)
+        assert await counts(machines) == [2, 2, 2]
 
     play(3, script)
 
@@ -203,7 +241,9 @@ def test_all_upgrades_run_once_before_the_first_command(caller, has_objects):
         await deploy_each(machines, service, service, service)
         await lead(machines, 1)
         async with aioraft.connect([machines[1].address]) as client:
-            run = {"leader": machines[0].call, "follower": machines[1].call, "client": lambda call: call(client)}[caller]
+            run = {"leader": machines[0].call, "follower": machines[1].call, "client": lambda call: call(client)}[
+                caller
+            ]
             assert await run(lambda calls: calls.propose_many([b"1", b"1"])) == [901, 902]
         machines[0].cut_power()
         await deploy(machines[0], service)

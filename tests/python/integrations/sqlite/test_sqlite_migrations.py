@@ -135,10 +135,9 @@ async def test_a_lost_database_is_not_rebuilt_from_the_log_with_edited_sql(tmp_p
     async with Deployment(3, build(TABLE), tmp_path) as cluster:
         await cluster.nodes[2].propose(b"")
         await cluster.crash(3)
-        shutil.rmtree(folder := tmp_path / "node-3" / "state-machine")
+        shutil.rmtree(tmp_path / "node-3" / "state-machine")
         with pytest.raises(aioraft.FatalError, match=r"schema\[1\] is not the SQL"):
             await cluster.deploy(build(TABLE.replace("7", "8")), 3)
-        shutil.rmtree(folder)
         await cluster.deploy(build(TABLE), 3)
         assert await sums(cluster.nodes) == [7] * 3
 
@@ -190,8 +189,14 @@ async def test_initial_members_with_different_sql_form_no_cluster(members, tmp_p
             assert first.status().leader is None
         async with member(2, members, build(TABLE), tmp_path) as second:
             await second.ready(timeout=30)
-    with pytest.raises(aioraft.ConfigError, match=r"schema\[1\] is not the SQL"):  # it has entries, though no command
+    with pytest.raises(aioraft.FatalError, match=r"schema\[1\] is not the SQL"):  # it has entries, though no command
         await member(2, members, build(TABLE.replace("7", "8")), tmp_path).start()
+    async with (
+        member(1, members, build(TABLE), tmp_path) as first,
+        member(2, members, build(TABLE), tmp_path) as second,
+    ):
+        await first.propose(b"", timeout=30)
+        assert await sums([first, second]) == [7, 7]
 
 
 async def run_tool(*arguments):
