@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final, cast
 
 from ._shortages import is_out_of_descriptors
@@ -58,9 +58,47 @@ def is_fault(
         if declared is None:  # otherwise the application has refused the command on purpose, whatever the cause
             if error.__cause__ is not None:
                 to_check.append(error.__cause__)
-            if isinstance(error, BaseExceptionGroup):
-                to_check += cast("BaseExceptionGroup[BaseException]", error).exceptions
+            to_check += _members(error)
     return False
+
+
+def is_full_database_fault(
+    raised: BaseException, refusals: Collection[type[Exception]], data_dir: str | os.PathLike[str] | None
+) -> bool:
+    """Return whether an exception of a hand-written durable state machine comes from an SQLITE_FULL of this host.
+
+    That database and its temporary files may be on any volume, so free space in `data_dir` proves nothing. But a quota
+    raises the same error on every node. So the error is a result if it, or an exception that wraps it, is among the
+    `refusals`, and the volume has room.
+
+    SQLite rolls the transaction back, so a handler's own ROLLBACK raises another error. That is why contexts count too.
+    """
+    to_check = [(raised, False)]
+    seen = set[int]()
+    while to_check:
+        error, is_in_refusal = to_check.pop()
+        if id(error) in seen:
+            continue
+        seen.add(id(error))
+        is_declared = is_in_refusal or isinstance(error, tuple(refusals))
+        if _sqlite_code(error) == _SQLITE_FULL:
+            if not is_declared or _is_nearly_full(data_dir):
+                return True
+            continue
+        wrapped = [error.__cause__, error.__context__, *_members(error)]
+        to_check += [(inner, is_declared) for inner in wrapped if inner is not None]
+    return False
+
+
+def _members(error: BaseException) -> Sequence[BaseException]:
+    """Return the members of an exception group; none for another exception."""
+    return cast("BaseExceptionGroup[BaseException]", error).exceptions if isinstance(error, BaseExceptionGroup) else ()
+
+
+def _sqlite_code(error: BaseException) -> int | None:
+    """Return the extended result code of an error of `sqlite3` or APSW; None for any other exception."""
+    code = getattr(error, "extendedresult" if type(error).__module__ == "apsw" else "sqlite_errorcode", None)
+    return code if isinstance(code, int) else None
 
 
 def _is_fault_of_sqlite(error: BaseException, data_dir: str | os.PathLike[str] | None) -> bool:
@@ -68,8 +106,8 @@ def _is_fault_of_sqlite(error: BaseException, data_dir: str | os.PathLike[str] |
 
     All other codes are results, because a command can cause them, such as a plain READONLY by `query_only`.
     """
-    code = getattr(error, "sqlite_errorcode", None)
-    if not isinstance(code, int):
+    code = _sqlite_code(error)
+    if code is None:
         return False
     primary_code = code & 0xFF
     if primary_code == _SQLITE_BUSY:
@@ -77,7 +115,7 @@ def _is_fault_of_sqlite(error: BaseException, data_dir: str | os.PathLike[str] |
         return "database is locked" in str(error)
     if primary_code == _SQLITE_FULL:
         # `max_page_count` and `AUTOINCREMENT` raise it too, on every node.
-        return data_dir is not None and _is_nearly_full(data_dir)
+        return _is_nearly_full(data_dir)
     if primary_code == _SQLITE_CANTOPEN:
         # Each transaction opens a journal. But `ATTACH` raises it too, on every node.
         return is_out_of_descriptors()
@@ -87,8 +125,10 @@ def _is_fault_of_sqlite(error: BaseException, data_dir: str | os.PathLike[str] |
     return primary_code in (_SQLITE_IOERR, _SQLITE_NOMEM, _SQLITE_NOTADB)
 
 
-def _is_nearly_full(data_dir: str | os.PathLike[str]) -> bool:
+def _is_nearly_full(data_dir: str | os.PathLike[str] | None) -> bool:
     """Whether the volume of the data directory has so little free space that it explains an SQLITE_FULL."""
+    if data_dir is None:
+        return False
     try:
         volume = shutil.disk_usage(data_dir)
     except FileNotFoundError:  # the directory is simulated; a real node that has lost it stops anyway (rule D4)

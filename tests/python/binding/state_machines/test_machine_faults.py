@@ -135,7 +135,6 @@ async def test_a_node_that_cannot_open_its_journal_stops(fault, name, tmp_path):
         ("ATTACH '/no/such/folder/file' AS other;b", "SQLITE_CANTOPEN"),
         ("PRAGMA query_only=ON;b", "SQLITE_READONLY"),
         ("INSERT INTO line VALUES (0, 0, 'x'), (0, 0, 'y') RETURNING text;b", "SQLITE_BUSY"),
-        ("PRAGMA max_page_count=1;INSERT INTO line VALUES (0, 0, zeroblob(100000));b", "SQLITE_FULL"),
     ],
 )
 async def test_an_error_that_a_command_causes_is_its_result(script, name, tmp_path):
@@ -231,16 +230,86 @@ async def test_which_exceptions_stop_the_node(kind, error, is_fault, tmp_path):
     assert await stops(kind(error), tmp_path) is is_fault
 
 
+class WithQuota(Durable, raises=sqlite3.OperationalError):
+    pass
+
+
+class ApswError(Exception):
+    __module__ = "apsw"
+    extendedresult = sqlite3.SQLITE_FULL
+
+
+def while_handling(error, context):
+    error.__context__ = context
+    return error
+
+
+FULL = sqlite_error("SQLITE_FULL")
+
+
+def set_volume(monkeypatch, total_mib, free_mib):
+    volume = types.SimpleNamespace(total=total_mib << 20, free=free_mib << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: volume)
+
+
 @pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "error",
+    [
+        FULL,
+        ApswError(),
+        caused(Wrapper(), FULL),
+        while_handling(sqlite_error("SQLITE_ERROR", "cannot rollback - no transaction is active"), FULL),
+        ExceptionGroup("several", [Refused(), FULL]),
+    ],
+)
+async def test_an_undeclared_full_database_stops_the_node_although_its_volume_has_room(error, tmp_path, monkeypatch):
+    set_volume(monkeypatch, 2000, 900)
+    assert await stops(Durable(error), tmp_path)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("kind", "error"),
+    [
+        (WithQuota, FULL),
+        (Durable, caused(Refused(), caused(Wrapper(), FULL))),
+        (Durable, while_handling(Refused(), FULL)),
+    ],
+)
 @pytest.mark.parametrize(
     ("total_mib", "free_mib", "is_fault"), [(1 << 20, 900, True), (2000, 900, False), (2000, 9, True)]
 )
-async def test_a_full_database_stops_the_node_if_its_volume_is_nearly_full(
-    total_mib, free_mib, is_fault, tmp_path, monkeypatch
+async def test_a_declared_full_database_stops_the_node_only_if_its_volume_is_nearly_full(
+    kind, error, total_mib, free_mib, is_fault, tmp_path, monkeypatch
 ):
-    volume = types.SimpleNamespace(total=total_mib << 20, free=free_mib << 20)
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: volume)
-    assert await stops(Durable(sqlite_error("SQLITE_FULL")), tmp_path) is is_fault
+    set_volume(monkeypatch, total_mib, free_mib)
+    assert await stops(kind(error), tmp_path) is is_fault
+
+
+OVER_QUOTA = b"PRAGMA max_page_count=1;INSERT INTO line VALUES (0, 0, zeroblob(100000));b"
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("kind", [Ledger, BatchLedger])
+async def test_a_quota_stops_the_node_until_it_is_declared(kind, tmp_path, monkeypatch):
+    class Declared(kind, raises=sqlite3.OperationalError):
+        pass
+
+    set_volume(monkeypatch, 2000, 900)
+    async with node_with(kind(tmp_path / "db"), tmp_path) as node:
+        await node.propose(b"a")
+        with pytest.raises(aioraft.FatalError, match="is full"):
+            await node.propose(OVER_QUOTA)
+    async with node_with(Declared(tmp_path / "db"), tmp_path) as node:
+        with pytest.raises(aioraft.ApplyError, match="is full"):
+            await node.propose(OVER_QUOTA)
+        assert await node.query(b"") == "a"
+
+
+def test_a_batch_learns_from_is_fault_that_a_full_database_is_one(tmp_path):
+    assert Durable(None).is_fault(FULL)
+    assert not Raising(None).is_fault(FULL, tmp_path)
 
 
 @pytest.mark.asyncio
