@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::engine::apply::replay_record::ReplayRecord;
+use crate::engine::apply::replay_record::{Check, ReplayRecord};
 use crate::engine::{GroupId, NodeId};
 use crate::storage::{self, GroupState, GroupWrite, StorageError, WriteBatch, snapshot};
 
@@ -63,8 +63,20 @@ pub fn store_order(dir: &Path, groups: &[GroupId], order: Order) -> Result<(), O
     for &group in groups {
         let state = opened.groups.get(&group).ok_or(OrderError::NoReplica)?;
         let mut record = record_of(state)?;
+        // Without snapshots, no peer can repair a node that has applied the entry. Its replay skips the entry instead,
+        // and so cannot reach the check.
+        if let Order::Skip(index) = order
+            && !record.skips.contains(&index)
+        {
+            record.check.take_if(|check| check.replays_whole_log && index <= check.index);
+        }
         match order {
-            Order::Accept => (record.check, record.source) = (None, 0),
+            Order::Accept => {
+                // The index of a check without digests tells the application which reports in the log are outdated.
+                let whole_log = record.check.filter(|check| check.replays_whole_log);
+                record.check = whole_log.map(|check| Check { digests: Vec::new(), ..check });
+                record.source = 0;
+            }
             Order::TakeState(source) => record.source = source,
             Order::Skip(index) if record.skips.contains(&index) => {}
             Order::Skip(index) if index <= snapshot_index(state)?.max(record.checked_index()) => {

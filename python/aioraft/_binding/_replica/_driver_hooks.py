@@ -33,6 +33,8 @@ class DriverHooks:
     has_schedule: bool
     """Whether the state machine has `scheduled_command`, which needs the cluster time of the last entry."""
     replay: ReplayCheck | None
+    checks_results: bool
+    """Whether `replay` needs a digest of each result."""
     comparison: StateComparison
     failures: ApplyFailures | None
     row_checks: RowChecks | None

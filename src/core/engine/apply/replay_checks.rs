@@ -27,7 +27,8 @@ impl Engine {
         }
         self.replay.stop.take_if(|stop| stop.is_check);
         self.replay.is_in_doubt = is_in_doubt;
-        self.replay.check = Some(Check { index, term: self.term_at(index), digests });
+        let replays_whole_log = !self.snapshots.policy.is_supported;
+        self.replay.check = Some(Check { index, term: self.term_at(index), digests, replays_whole_log });
         self.store_replay_record();
     }
 

@@ -31,6 +31,8 @@ const DIGESTED_ITEMS_MAX: usize = 8;
 pub struct Replay {
     /// The `ReplayCheck`; `None` if the application has none.
     check: Option<Py<PyAny>>,
+    /// Whether that needs `results`.
+    checks_results: bool,
     /// The `StateComparison`.
     comparison: Option<Py<PyAny>>,
     /// The `ApplyFailures`; `None` unless the application has a state machine of its own.
@@ -51,11 +53,12 @@ pub struct Replay {
 impl Replay {
     pub(super) fn new(
         check: Option<Py<PyAny>>,
+        checks_results: bool,
         comparison: Option<Py<PyAny>>,
         raised: Option<Py<PyAny>>,
         row_checks: Option<Py<PyAny>>,
     ) -> Self {
-        Self { check, comparison, raised, row_checks, ..Self::default() }
+        Self { check, checks_results, comparison, raised, row_checks, ..Self::default() }
     }
 
     /// Whether the state must not be shown yet.
@@ -106,7 +109,7 @@ impl Replay {
     #[inline]
     pub fn add(&self, py: Python<'_>, index: u64, outcome: &ApplyOutcome<'_>, is_of_batch: bool) {
         let digest = match outcome {
-            _ if self.check.is_none() => return,
+            _ if !self.checks_results => return,
             Ok(value) if value.is_none() => return,
             Ok(value) => digest_of_scalar(value).unwrap_or_else(|| digest_of_container(value, is_of_batch)),
             Err(error) => error.get_type(py).name().ok().and_then(|name| digest_of_scalar(&name)).unwrap_or(0),

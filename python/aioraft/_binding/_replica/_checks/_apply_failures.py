@@ -94,6 +94,20 @@ class History(NamedTuple):
         """
         return index > self.recent_since and not self.gap_start < index <= self.gap_end
 
+    def describe_change(self, before: History, through: int) -> str | None:
+        """Return how this history of a replay differs from the previous run's. Both end at the entry `through`.
+
+        Return None if they are equal, or cannot be compared because they begin at different entries.
+        """
+        if self.total_since != before.total_since or self.total == before.total:
+            return None
+        for index in sorted(set(self.recent) ^ set(before.recent)):
+            if index in self.recent and before.knows(index):
+                return f"it now raises for entry {index}, which it had accepted"
+            if index in before.recent and self.knows(index):
+                return f"it now accepts entry {index}, for which it had raised"
+        return f"it now raises for other entries through {through}"
+
 
 def _digest(index: int) -> int:
     """Return a hash of an index. Unlike the indexes themselves, hashes rarely add up to the same sum by chance."""

@@ -3,7 +3,7 @@
 After a restart a node *replays*: it applies the entries after its snapshot again, with today's code. `CheckSchedule`
 keeps that stretch short, by snapshots of small states. It also stores *checks*: digests of the state after an entry.
 `ReplayCheck` compares the replay with the last one. Results are compared, not code, so it does not matter where an edit
-is, and one that changes no result passes.
+is, and one that changes no result passes. `WholeLogCheck` is for a state machine without snapshots.
 
 The *driver* is the Rust side of a replica. A *checkpoint* here is a snapshot that is taken only to shorten the replay,
 and compacts no log. `aioraft replay` is the command with which an operator resolves a failed check.
@@ -20,7 +20,7 @@ import shlex
 import weakref
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from ...._core import DriverHandle
 from ..._compat.replay_record_format import parts_for_check, parts_in_check
@@ -28,6 +28,7 @@ from ..._errors import WrongLoopError
 from ..._runtime import runtime
 from ..._runtime._time_sliced_jobs import JobQueue
 from ..._wire._entries import UNREACHABLE_INDEX
+from ._apply_failures import History
 from ._digests import Digests
 from ._snapshot_check import SnapshotCheck
 from ._state_comparison import StateComparison
@@ -102,6 +103,7 @@ class ReplayCheck:
         "_snapshot_check",
         "_starts",
         "_waiters",
+        "_was_diverged",
         "covers_results",
         "has_failed",
         "is_complete",
@@ -128,6 +130,8 @@ class ReplayCheck:
         self._must_compare = False
         """Whether the next stored check also requests a comparison with the other replicas."""
         self._waiters: tuple[asyncio.Future[None], ...] = ()
+        self._was_diverged = False
+        """Whether the previous run knew that `apply` had raised for other entries on a peer."""
         self._digests_at_s = 0.0
         """The monotonic time before which checks omit the digests of the state, because these are slow."""
         self.covers_results = True
@@ -184,6 +188,8 @@ class ReplayCheck:
         """
         # The comparison with the peers skips the entries that the snapshot already includes.
         self._applier.copies.begins_after = snapshot
+        failures = self._applier.copies.raised
+        self._was_diverged = failures is not None and bool(failures.differing())
         if self._snapshot_check is not None and not source:
             self._snapshot_check.begin(memos)
         if is_in_doubt:
@@ -193,7 +199,7 @@ class ReplayCheck:
             if snapshot == 0:  # otherwise there is no state to show before `on_restore`, and `restore` may raise
                 self._mark_passed()
             return
-        self._expected = (index, check)
+        self._expected = (index, check or b"{}")
         self._must_compare = True
         if source:
             _log.warning(
@@ -248,6 +254,33 @@ class ReplayCheck:
         """
         index, stored = self._expected or (0, b"{}")
         check = json.loads(stored)
+        refusal = self._compare_failures(index, check) or self._compare_state(index, check, results)
+        if refusal is None:
+            self._mark_passed()
+        else:
+            self.has_failed = True
+        return refusal
+
+    def _compare_failures(self, index: int, check: Mapping[str, Any]) -> tuple[str, str] | None:
+        """Compare for which entries `apply` has raised, if the check is that of a build without snapshots."""
+        failures = self._applier.copies.raised
+        # Without snapshots, only a replay with other outcomes can repair a replica that has diverged.
+        if failures is None or "raised" not in check or self._was_diverged:
+            return None
+        change = failures.history.describe_change(History.from_numbers(check["raised"]), index)
+        if change is None:
+            return None
+        return (
+            f"what {self._applier.copies.subject} accepts{self._where} is not what it was before this node stopped: "
+            f"{change}",
+            "Without snapshot(), each start applies the whole log again. The code has changed, or does not depend only "
+            "on the log and the state. Nothing is lost, and this state is not used. Start the previous build; or give "
+            "the class a higher version=, and keep the old behavior for entries with a lower entry.version; or accept "
+            f"the new outcomes on every node: `{self._command} --accept` (docs/advanced/changing-code.md)",
+        )
+
+    def _compare_state(self, index: int, check: Mapping[str, Any], results: int) -> tuple[str, str] | None:
+        """Compare the digests of the state and of the results. Return what `verify` does."""
         start = min(self._starts)
         ours, _ = self._digests()
         # These are the digests of the previous run. Each part has one of its declared type, and then one of its
@@ -267,7 +300,7 @@ class ReplayCheck:
                 differing = [f"what {self._applier.copies.subject} returned or raised"]
         entries = f"the entries after {start}, through {index}" if start else f"the entries through {index}"
         if differing:
-            return self._fail(
+            return self._describe_refusal(
                 differing,
                 f"is not what it was before this node stopped: replaying {entries} gives a different result",
                 "The code has changed since then, or does not depend only on the log and the state, or the snapshot "
@@ -275,28 +308,34 @@ class ReplayCheck:
             )
         span_s: float = check.get("spans", {}).get(str(start), 0.0)
         if len(comparable) < len(theirs) and span_s > _UNCHECKED_S_MAX:
-            return self._fail(
+            return self._describe_refusal(
                 sorted(theirs.keys() - comparable),
                 f"has a different type than before this node stopped, so the result of applying {entries} cannot be "
                 "checked",
                 "The previous build stopped without taking a snapshot of them",
             )
         self._first_changes[start] = self._changed_at_s - span_s
-        self._mark_passed()
         return None
 
-    def _fail(self, parts: list[str], problem: str, cause: str) -> tuple[str, str]:
-        """Mark the replay as failed, and return the two texts of `verify` for these `parts` of the state."""
-        self.has_failed = True
+    def _describe_refusal(self, parts: list[str], problem: str, cause: str) -> tuple[str, str]:
+        """Return the two texts of `verify` for these `parts` of the state."""
         what = ", ".join(parts[:3]) + (f" and {len(parts) - 3} more" if parts[3:] else "")
-        where = "" if self._group is None else f" in group {self._group!r}"
-        command = f"aioraft replay {shlex.quote(self._schedule.data_dir)}"
         return (
-            f"{what}{where} {problem}",
+            f"{what}{self._where} {problem}",
             f"{cause}. Nothing is lost, and this state is not used. Start the previous build once, and shut it down "
-            f"gracefully; or adopt a peer's state: `{command} --from NODE`; or accept the new result: `{command} "
-            "--accept` (docs/advanced/changing-code.md)",
+            f"gracefully; or adopt a peer's state: `{self._command} --from NODE`; or accept the new result: "
+            f"`{self._command} --accept` (docs/advanced/changing-code.md)",
         )
+
+    @property
+    def _where(self) -> str:
+        """The words that name this log in an error."""
+        return "" if self._group is None else f" in group {self._group!r}"
+
+    @property
+    def _command(self) -> str:
+        """The beginning of the command that resolves a failed check."""
+        return f"aioraft replay {shlex.quote(self._schedule.data_dir)}"
 
     def _results_since(self, start: int, results: int) -> int:
         """Return the sum of the result digests of the entries after `start`, given the current sum `results`."""
@@ -377,6 +416,35 @@ class ReplayCheck:
         """Have the driver take a snapshot without compacting the log, so that the next replay is short."""
         if self._driver is not None:
             self._driver.checkpoint()
+
+
+class WholeLogCheck(ReplayCheck):
+    """Checks a state machine without `snapshot`, which replays its whole log at each start.
+
+    It compares only for which entries `apply` has raised. Results and digests may contain a time or a node's ID, or get
+    another form in a new build, and no snapshot would ever end the replay of the entries that differ.
+    """
+
+    __slots__ = ()
+
+    def begin(
+        self, index: int, check: bytes, source: int, is_in_doubt: bool, memos: Mapping[str, bytes], snapshot: int
+    ) -> None:
+        super().begin(index, check, 0, False, memos, snapshot)
+        # An empty check is one that an operator has overruled, perhaps on only some of the nodes.
+        self._must_compare = index != 0 and not check
+        if not self._was_diverged:
+            # The reports in the log are those of the previous build. A new one that was refused or accepted would
+            # differ from them, and record a divergence that does not exist.
+            self._applier.copies.begins_after = max(snapshot, index)
+
+    def _compare_state(self, index: int, check: Mapping[str, Any], results: int) -> None:
+        return None
+
+    def _encode(self, results: int) -> bytes:
+        failures = self._applier.copies.raised
+        check = {} if failures is None else {"raised": failures.history.as_numbers()}
+        return json.dumps(check, separators=(",", ":")).encode()
 
 
 class CheckSchedule:
