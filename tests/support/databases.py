@@ -64,7 +64,7 @@ class Statements(SQLiteStateMachine[list]):
         1: """
             CREATE TABLE shelf (id INTEGER PRIMARY KEY, name TEXT UNIQUE, made TEXT DEFAULT CURRENT_TIMESTAMP);
             CREATE TABLE item (shelf INTEGER REFERENCES shelf ON DELETE CASCADE, name TEXT, at TEXT);
-            CREATE INDEX by_day ON item (date(at));
+            CREATE INDEX by_day ON item (date(at, 'unixepoch'));
             CREATE TRIGGER stamp AFTER INSERT ON item BEGIN
                 UPDATE item SET at = datetime('now') WHERE rowid = new.rowid;  -- a comment; with a semicolon
             END;

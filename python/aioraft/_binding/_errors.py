@@ -279,7 +279,7 @@ class UpgradeError(NotCommittedError):
 
     The version is unchanged, and the call was not made. A later call retries the upgrade, after a backoff of at least
     ten times the attempt's duration. If the backoff is more than four seconds, calls raise this error immediately until
-    it has elapsed.
+    it has elapsed. A `SQLiteStateMachine` also refuses an upgrade to a schema with an index that would read the clock.
     """
 
 

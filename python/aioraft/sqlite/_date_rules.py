@@ -6,7 +6,7 @@ from where it is called. So the text of the schema is checked, by two rules:
 
 - `recomputes_now` finds a literal 'now'. Every `SQLiteStateMachine` rejects that.
 - `is_recomputed_date` finds any date function, because a row may hold the text 'now'. Only `Database` rejects that.
-  Other state machines log a warning, because their logs may have such statements, which release 0.3.0 has accepted.
+  The logs of other state machines may have such statements, so `_clock_indexes` checks their schemas beforehand.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ._sql_tokenizer import FunctionCall, closing_parentheses, function_calls, tokens_of, unquoted
+from ._sql_tokenizer import FunctionCall, closing_parentheses
 
 DATE_FUNCTIONS: Final = {
     "date": (0,),
@@ -50,14 +50,6 @@ _GENERATED_COLUMN: Final = re.compile(r" AS \(")
 def is_recomputed_date(call: FunctionCall) -> bool:
     """Whether this is a call of a date function in an index or a generated column."""
     return call.is_recomputed and call.name in DATE_FUNCTIONS
-
-
-def recomputes_date(definition: str) -> bool:
-    """Whether the SQL of a schema object calls a date function in an index or a generated column."""
-    tokens = tokens_of(definition)
-    names = [unquoted(token) for token in tokens]
-    words = [token.upper() for token in tokens]
-    return any(map(is_recomputed_date, function_calls(names, words)))
 
 
 def recomputes_now(statement: str) -> bool:

@@ -20,10 +20,10 @@ from .._binding._runtime import runtime
 from .._binding._runtime._sqlite_fork_gate import fork_gate
 from .._binding._shortages import DescriptorShortage, run_retryable
 from .._core import inspect
+from ._clock_indexes import clock_indexes
 from ._compared_tables import comparable_content
 from ._configuration import Configuration, provide_temporary_directory
 from ._connections import Writer, connect
-from ._date_rules import recomputes_date
 from ._file_copies import FileCopies, replace_content
 from ._query_watchdog import Watchdog
 from ._readers import PinnedRead, Readers, decode_text
@@ -104,7 +104,7 @@ class Store:
             # Only a `Database` has `isolation_of`. Any other `apply` is the user's code, and may not be thread-safe.
             self._loop_writes = None if isolation_of is None else LoopWrites(writer, self._transactions)
             self._create_or_check()
-            self._warn_of_indexed_dates()
+            self._warn_of_clock_indexes()
             self._enable_auto_vacuum()
             self.wal = Wal(path, writer, functools.partial(self.readers.interrupt_all, is_for_wal=True))
             opened.callback(self.wal.close)
@@ -173,19 +173,12 @@ class Store:
                     "this build's SQL, move the directory state-machine away, and restart this node"
                 )
 
-    def _warn_of_indexed_dates(self) -> None:
-        """Log each index and generated column that calls a date function.
-
-        `Database` rejects these. Here that would change the outcome of entries that 0.3.0 has accepted.
-        """
-        definitions = "SELECT CAST(name AS BLOB), CAST(sql AS BLOB) FROM sqlite_master WHERE sql NOT NULL"
-        for name, sql in self._writer.internal_cursor.execute(definitions).fetchall():
-            if recomputes_date(decode_text(sql)):
-                _log.warning(
-                    "%r calls a date function in an index or a generated column. If that gets the text 'now', the "
-                    "index becomes corrupt, which can stop every node: use the column itself, or substr()",
-                    decode_text(name),
-                )
+    def _warn_of_clock_indexes(self) -> None:
+        """Log each index that would read the clock. A database that already has one must keep working (rule E31)."""
+        if self.position() is None:  # a later version may drop the index
+            return
+        for index in clock_indexes(self._writer.internal_cursor):
+            _log.warning("%s", index.describe())
 
     def _warn_of_rtrees(self) -> None:
         """Log each of the `rtree_warnings` once. A schema change may have added the first R-tree."""

@@ -28,7 +28,7 @@ from .._runtime._deadline import Deadline
 from .._runtime._shared_calls import SharedCalls
 from .._wire._entries import UPGRADE
 from .._wire._status import NO_LEADER
-from .._wire._version_reports import STILL_FAILING, VersionReport, encode_upgrade
+from .._wire._version_reports import REFUSED, STILL_FAILING, VersionReport, encode_upgrade
 
 _POLL_S: Final = 0.1
 """How often the members' versions are looked up while a call waits. That takes no message between the nodes."""
@@ -128,6 +128,8 @@ class VersionGate:
 
 def _upgrade_error(report: VersionReport, needed: int) -> UpgradeError:
     """Return the error for a call that needed a version whose upgrade has failed."""
+    if report.failed_at == REFUSED:
+        return UpgradeError(f"the upgrade to version {needed} is refused, so the call was not made: {report.failure}")
     message = (
         f"{_describe_failure(report)}, so the version stays {report.version}, and the call that needs version "
         f"{needed} was not made: fix the cause, and retry"

@@ -14,6 +14,9 @@ EncodedReport: TypeAlias = tuple[int, int, str | None, float, int, bytes | None]
 STILL_FAILING: Final = 2**63 - 1
 """A `failed_at` that is later than any call. It makes every caller raise the failure."""
 
+REFUSED: Final = STILL_FAILING - 1
+"""Like `STILL_FAILING`, for an upgrade that must not be proposed. The text of the failure says why."""
+
 _FAILURE_BYTES_MAX: Final = 4096
 """An encoded failure is repeated in the replicas' reports, and is stored in the log."""
 

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::peer_admission::Members;
-use crate::engine::NodeId;
 use crate::engine::membership::bootstrap::{BootstrapReport, BootstrapStage, ClusterMismatch};
+use crate::engine::{Fault, NodeId};
 use crate::ids::WHOLE_LOG;
 use crate::messages::Source;
 use crate::mutants::{self, Mutant};
@@ -23,6 +23,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the peers' terms, votes and acknowledged indexes are written. New starts of peers are written at once.
 const WRITE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a node that refuses to bootstrap keeps running. The other initial members then connect to it, and report the
+/// same reason instead of a missing member.
+const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 
 /// The records that are being written, and the times of the last write, report and warning.
 #[derive(Default)]
@@ -32,6 +35,8 @@ pub(in crate::node) struct Records {
     written_at: Duration,
     reported_at: Duration,
     warned_at: Duration,
+    /// When the node stops, because its application must not begin a new cluster (rule E31).
+    refuses_at: Option<Duration>,
     /// The index last reported to the peers: this node's disk holds everything committed up to it.
     reported_durable: u64,
     /// The number of the last durable batch (one atomic write to the log) that has data of a group. `reported_batch` is
@@ -56,6 +61,14 @@ impl Node {
             return;
         }
         let Some(stage) = stage else { return };
+        // Only an initial member becomes `Prepared`. A node that joins becomes `Formed` at once.
+        if let BootstrapStage::Prepared(initial_members) = &stage
+            && self.settings.bootstrap_refusal.is_some()
+        {
+            let delay = if initial_members.len() > 1 { REFUSAL_DELAY } else { Duration::ZERO };
+            self.records.refuses_at.get_or_insert(self.now.uptime + delay);
+            return;
+        }
         let (number, record) = {
             let mut members = self.members.borrow_mut();
             if let BootstrapStage::Unformed = members.record.stage
@@ -143,6 +156,11 @@ impl Node {
     pub(in crate::node) fn tick_bootstrap(&mut self, routes: &dyn Routes) {
         self.continue_bootstrap();
         let now = self.now.uptime;
+        if let Some(reason) = &self.settings.bootstrap_refusal
+            && self.records.refuses_at.is_some_and(|at| at <= now)
+        {
+            self.fault = Some(Fault::BootstrapRefused { reason: reason.clone() });
+        }
         if now.saturating_sub(self.records.reported_at) > REPORT_INTERVAL {
             self.records.reported_at = now;
             for peer in self.other_members() {

@@ -11,7 +11,7 @@ from aioraft.sqlite._database._errors import SQLError, sql_error_in
 from aioraft.sqlite._database._format import HEADER, Request, Step, decode_answer, encode_request
 from aioraft.sqlite._database._requests import RequestBuilder, Script
 from aioraft.testing import Cluster
-from tests.support.databases import ACCOUNTS, Statements, connected, entries_of, numbers
+from tests.support.databases import ACCOUNTS, connected, entries_of, numbers
 
 SCHEMA = f"""
     {ACCOUNTS["accounts"]};
@@ -163,11 +163,6 @@ def test_a_parent_that_was_already_missing_prevents_no_drop(machine):
     apply(machine, script("CREATE TABLE early (x REFERENCES later)"))
     apply(machine, script("DROP TABLE docs"))
     assert b"docs" not in machine.comparable_state()
-
-
-def test_another_state_machine_only_warns_of_a_date_function_in_an_index(opened, caplog):
-    opened(Statements)
-    assert [message.split()[0] for message in caplog.messages if "date function" in message] == ["'by_day'"]
 
 
 def test_a_subclass_can_only_tune_its_connections(opened):

@@ -9,6 +9,7 @@ import pytest
 
 import aioraft
 from aioraft.sqlite import Database, connect
+from aioraft.sqlite._clock_indexes import clock_index_after
 from aioraft.sqlite._database import _execution
 from aioraft.sqlite._database._format import STATEMENT_BYTES_MAX
 from aioraft.sqlite._database._migrations._directory import decode_script
@@ -16,7 +17,6 @@ from aioraft.sqlite._database._migrations._down_sections import defects_in_scrip
 from aioraft.sqlite._database._migrations._undo_detection import undoes
 from aioraft.sqlite._database._redaction import redact
 from aioraft.sqlite._database._requests import Script
-from aioraft.sqlite._date_rules import recomputes_date
 from aioraft.sqlite._refused_sql import why_refused
 from aioraft.sqlite._sql_normalization import parse_pragma, sql_digest
 from aioraft.sqlite._sql_tokenizer import split_script, tokens_of
@@ -38,8 +38,8 @@ def parse(sql):
         Script.parse(sql)
 
 
-def check_stored_definition(sql):
-    return recomputes_date(f"CREATE {sql}"), module_of(sql)
+def find_clock_index(sql):
+    return clock_index_after.__wrapped__((sql,))
 
 
 def find_down_sections(sql):
@@ -63,6 +63,7 @@ CASES = {
     "unclosed generated columns": (why_refused, "CREATE TABLE t (x", " AS (", "date()"),
     "nested generated columns": (why_refused, "CREATE TABLE t (x", " AS (", "", ")", "date()"),
     "generated columns in a string": (why_refused, "CREATE TABLE t (x DEFAULT '", " AS ( /*", "', y DEFAULT (date()))"),
+    "long index": (find_clock_index, "CREATE TABLE t (x); CREATE INDEX i ON t (x) WHERE x IN (", "date(1),", "1)"),
     "unclosed snippets": (parse, "SELECT ", "snippet("),
     "nested snippets": (parse, "SELECT ", "snippet(a,", "b", ")"),
     "down markers without SQL": (find_down_sections, "SELECT 1;\n", "-- down\n"),
@@ -108,9 +109,7 @@ FRAGMENTS += ["'now'", " END", " INTO ", " USING ", " DEFAULT ", "\n-- down\n", 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "read", [parse, split, why_refused, check_stored_definition, parse_pragma, redact, find_down_sections]
-)
+@pytest.mark.parametrize("read", [parse, split, why_refused, module_of, parse_pragma, redact, find_down_sections])
 def test_a_reader_takes_linear_time_for_random_input(read):
     chance = random.Random(0)
     for _ in range(rounds(60, nightly=2000)):

@@ -89,7 +89,7 @@ def test_a_usual_setting_survives_restarts_and_restores_and_changes_no_row(setup
     assert run(restarted, "INSERT INTO loose VALUES (4) RETURNING rowid") == [(4,)]
     assert restarted.query(b"SELECT count(*) FROM words('bolt')") == [(1,)]
     warnings = [record.message for record in caplog.records if record.levelname != "INFO"]
-    assert all("is skipped" in warning or "date function" in warning for warning in warnings)
+    assert all("is skipped" in warning for warning in warnings)
 
 
 @pytest.mark.parametrize(

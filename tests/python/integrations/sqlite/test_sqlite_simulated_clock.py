@@ -59,7 +59,8 @@ async def test_other_dates_indexes_and_custom_functions_work_as_in_production():
         [node] = cluster.nodes
         with contextlib.closing(sqlite3.connect(":memory:")) as plain:
             assert await node.query(question.encode()) == plain.execute(question).fetchall()
-        assert "by_day" in str(await node.query(b"EXPLAIN QUERY PLAN SELECT * FROM item WHERE date(at) = date()"))
+        plan = await node.query(b"EXPLAIN QUERY PLAN SELECT * FROM item WHERE date(at, 'unixepoch') = date()")
+        assert "by_day" in str(plan)
         assert await node.query(b"SELECT time()") == [("custom",)]
 
 
