@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, TypeAlias
 from ._date_rules import DATE_FUNCTIONS
 from ._sql_tokenizer import folded, split_script, tokens_of, unquoted
 
-_Tokens: TypeAlias = list["str | _Tokens"]
+_Tokens: TypeAlias = "list[str | _Tokens]"
 """Tokens in lower case. A nested list stands for a pair of parentheses, and has the tokens between them."""
 
 _NUMERIC_TYPES: Final = frozenset({"int", "integer", "real"})
@@ -103,7 +103,7 @@ def _try_to_define(db: sqlite3.Connection, statement: str) -> None:
             if undefined[1] == "function":
                 db.create_function(undefined[2], -1, lambda *_: None, deterministic=True)
             else:
-                db.create_collation(undefined[2], lambda *_: 0)
+                db.create_collation(undefined[2], lambda _left, _right: 0)
         else:
             return
 
@@ -133,10 +133,10 @@ class _Table:
     def function_reading_clock(self, expressions: _Tokens, columns: Sequence[str]) -> str | None:
         """Return a date function that may read the clock when SQLite computes these expressions and columns."""
         unvisited = dict(self._virtual_columns)
-        pending = [expressions, *(unvisited.pop(column) for column in columns if column in unvisited)]
+        pending: list[_Tokens] = [expressions, *(unvisited.pop(column) for column in columns if column in unvisited)]
         while pending:
             tokens = pending.pop()
-            for token, following in itertools.zip_longest(tokens, tokens[1:]):
+            for token, following in itertools.pairwise([*tokens, ""]):
                 if isinstance(token, list):
                     pending.append(token)
                 elif isinstance(following, list):

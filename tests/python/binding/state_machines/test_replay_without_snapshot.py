@@ -268,7 +268,8 @@ async def test_a_node_that_alone_accepts_the_new_outcomes_reports_its_divergence
             await cluster.restart(3)
         _core.order_replay(str(tmp_path / "node-3"), [None])
         third = await cluster.restart(3)
-        await until(lambda: third.status().difference, "the divergence is found")
+        async with asyncio.timeout(10):  # before any regular comparison
+            await until(lambda: third.status().difference, "the divergence is found")
 
 
 async def test_a_worker_is_refused_too(tmp_path):
