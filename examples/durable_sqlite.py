@@ -93,6 +93,8 @@ class Accounts(aioraft.StateMachine[int], faults=sqlite3.Error):
             raise
         self.db.execute("PRAGMA synchronous=NORMAL")
 
+    aioraft_snapshot_copies_state = True  # so commands need not wait for the function that `snapshot` returns
+
     def snapshot(self) -> Callable[[], Iterator[bytes]]:
         """Only for another node, or for a backup."""
         reader = self.connect()

@@ -54,6 +54,8 @@ pub mod _core {
     #[pymodule_export]
     use crate::bridge::state_machine::replay_check::order_replay;
     #[pymodule_export]
+    use crate::bridge::state_machine::result_copy::{copy_result, copy_result_in_batch};
+    #[pymodule_export]
     use crate::bridge::state_machine::snapshot_reader::Chunks;
     #[pymodule_export]
     use crate::bridge::state_machine::snapshot_writer::Capture;

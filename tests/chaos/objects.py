@@ -85,6 +85,8 @@ class Objects(Counts):
             case "queue":
                 return self._queues[key][0] if self._queues[key] else NOTHING
 
+    aioraft_snapshot_copies_state = True
+
     def snapshot(self) -> Iterator[bytes]:
         position = [self.last_index, self._sequence.length, self._sequence.chain.hex()]
         # Serialise before the first `yield`, so that entries applied later are not included.

@@ -38,6 +38,8 @@ class Tally(Counts):
         self._sequence.add(entry)
         return 1 if is_new else 2
 
+    aioraft_snapshot_copies_state = True
+
     def snapshot(self) -> Callable[[], bytes]:
         # Capture the state now, and serialise it in a thread.
         state = (self.last_index, self._sequence.length, self._sequence.chain.hex(), self.applied.dump())

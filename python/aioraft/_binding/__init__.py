@@ -29,6 +29,7 @@ below it, and its `__init__.py` lists its modules.
 | `_durations` | parses durations with a unit, in variables, files and options |
 | `_hook_detection` | inspects the functions that an application provides |
 | `_input_copies` | copies the mutable input of a call that may wait |
+| `_result_shapes` | says how each class is copied in a result of `apply` or `query` |
 | `_local_faults` | decides which exceptions of `apply` are faults of the host, and so stop the node |
 | `_usage_warnings` | issues warnings at the application's line |
 | `_shortages` | recognizes a temporary lack of threads or file descriptors |

@@ -102,6 +102,11 @@ _PEM: Final = re.compile(r"-----(BEGIN|END)|\bM[A-Z][A-Za-z0-9+/]{60,}")
 """The BEGIN and END lines of a PEM file, or base64 text as at the beginning of every key and certificate."""
 
 
+def cause_or_self(error: BaseException) -> BaseException:
+    """Return the `__cause__` of `error` if it has one. That can be false, as an empty collection of errors is."""
+    return error if error.__cause__ is None else error.__cause__
+
+
 def safe_repr(value: object) -> str:
     """Return `repr(value)` for an error message: shortened, without keys and certificates, and never raising."""
     try:

@@ -23,7 +23,7 @@ from .._binding._wire._status import PeerStatus, Status, describe_disconnected_p
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, even
 # when it has to say why the node is not ready.
 _READY_TIMEOUT_S: Final = 0.5
-_SLOW_WRITE_CHECK_S: Final = 0.35
+_PAUSE_CHECK_S: Final = 0.35
 _COMPARISON_POLLS: Final = 20
 _POLL_S: Final = 0.02
 _HOLDERS_MAX: Final = 100
@@ -119,11 +119,11 @@ async def why_not_serving(calls: Calls[Any], given: HasReadinessChecks) -> str |
 
 async def why_not_ready(node: Calls[Any]) -> str | None:
     """Return why a node should get no requests; None if a leader has confirmed that the node has caught up, or that
-    only a slow write delays it.
+    only a slow write or a snapshot delays it.
     """
     try:
         reason = await _why_not_caught_up(node)
-        if reason is not None and not await _is_excused_by_slow_write(node):
+        if reason is not None and not await _is_excused_by_pause(node):
             return reason
         return await node._on_own_loop(lambda: _why_diverged(node))
     except ReadTimeoutError:
@@ -145,11 +145,11 @@ async def _why_not_caught_up(node: Calls[Any]) -> str | None:
     return None
 
 
-async def _is_excused_by_slow_write(node: Calls[Any]) -> bool:
+async def _is_excused_by_pause(node: Calls[Any]) -> bool:
     """Report a failed probe to the node, and return whether it stays ready nevertheless (rule H8)."""
 
     async def poll() -> bool:
-        deadline = Deadline(_SLOW_WRITE_CHECK_S)
+        deadline = Deadline(_PAUSE_CHECK_S)
         while left_s := deadline.seconds():
             if (stays_ready := await node._aioraft_stays_ready(left_s)) is not None:
                 return stays_ready

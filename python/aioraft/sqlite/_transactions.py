@@ -23,7 +23,7 @@ from .._binding._errors import FailedAfterCommit
 from .._binding._runtime import runtime
 from .._binding._shortages import retry_or_raise, run_retryable
 from .._binding._state_machine import fault_check
-from .._core import TrackedEntries
+from .._core import TrackedEntries, copy_result_in_batch
 from ._connections import InterruptedWrite, NeedsThread, Writer, internal_statement
 from ._integrity import primary_code
 from ._readers import Readers
@@ -235,7 +235,7 @@ class Transactions:
         writer.veto = None
         writer.refusal = None
         try:
-            outcome = self._machine.apply(entry)
+            outcome = copy_result_in_batch(entry, self._machine.apply(entry))
         except Exception as error:
             # A function may refuse a later row of a SELECT, long after `execute` has returned.
             is_refused = type(error) is sqlite3.OperationalError and writer.refusal is not None

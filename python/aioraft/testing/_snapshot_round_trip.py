@@ -245,8 +245,9 @@ def _take_interleaved_snapshot(replayer: Replayer, entry: Entry) -> tuple[list[b
     was a single bytes value.
     """
     try:
-        snapshot = replayer.machine.snapshot()
-        replayer.step()
+        snapshot, is_live = replayer.machine._aioraft_take_snapshot()
+        if not is_live:  # a node applies nothing until it has read a live snapshot
+            replayer.step()
         if callable(snapshot):
             snapshot = snapshot()
         if isinstance(snapshot, BYTES_TYPES):
@@ -254,7 +255,8 @@ def _take_interleaved_snapshot(replayer: Replayer, entry: Entry) -> tuple[list[b
         chunks: list[bytes] = []
         for chunk in chunks_of(snapshot):
             chunks.append(chunk)
-            replayer.step()
+            if not is_live:
+                replayer.step()
         return chunks, False
     except (Disagreement, *LOCAL_ERRORS):
         raise

@@ -9,7 +9,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "BackupReader", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "check_tls", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inherited_files", "inspect", "is_sigterm_deferred", "leak", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "BackupReader", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "check_tls", "cluster_of_backup", "copy_result", "copy_result_in_batch", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inherited_files", "inspect", "is_sigterm_deferred", "leak", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -234,6 +234,10 @@ class Capture:
         """
         Begin the snapshot. With `chunked`, a restore gets the same chunks again. Otherwise the chunks are parts of a
         single value. Call this once, before the first chunk.
+        """
+    def pause_entries(self, /) -> None:
+        """
+        Apply no entry until this snapshot has ended, because it reads the live state. Call this before `take` returns.
         """
     def set_position(self, /, index: "int", term: "int") -> None:
         """
@@ -1456,6 +1460,17 @@ def check_tls(tls: Any) -> None:
 def cluster_of_backup(file: "str") -> str | None:
     """
     Return the name of the cluster in the backup `file`; None if it has none, or cannot be read. Private.
+    """
+
+def copy_result(result: Any, /) -> Any:
+    """
+    Return a copy of the containers and records in `result`, with their classes. Other objects are shared. Private.
+    """
+
+def copy_result_in_batch(entry: "object", result: Any, /) -> Any:
+    """
+    As `copy_result`, if `entry` is in a batch and a call may need its result. Otherwise return `result`. That differs
+    between nodes, so the application's code must not see what this returns. Private.
     """
 
 def defer_sigterm(seconds: "int") -> int | None:

@@ -31,6 +31,8 @@ class Large(Counts):
         self.wall_s = self.processor_s = 0.0
         self.restored_chunks = 0
 
+    aioraft_snapshot_copies_state = True
+
     def snapshot(self) -> Iterator[bytes]:
         yield json.dumps(
             [self.last_index, self._sequence.length, self._sequence.chain.hex(), list(self.counts)]

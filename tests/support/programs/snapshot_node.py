@@ -34,6 +34,8 @@ class Snapshots(Counts):
         self.applied_here += 1
         return super().apply(entry)
 
+    aioraft_snapshot_copies_state = True
+
     def snapshot(self) -> Callable[[], Iterator[bytes]]:
         self._reach(CAPTURING)
         sequence = [self._sequence.length, self._sequence.chain.hex()]

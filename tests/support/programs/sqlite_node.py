@@ -45,6 +45,8 @@ class Blobs(Accounts):
         checksum = sum(zlib.crc32(data) for (data,) in self.db.execute("SELECT data FROM blob")) if question else 0
         return {"count": count, "checksum": checksum, **self.calls}
 
+    aioraft_snapshot_copies_state = True
+
     def snapshot(self) -> Callable[[], Iterator[bytes]]:
         self.calls["snapshot"] += 1
         return super().snapshot()

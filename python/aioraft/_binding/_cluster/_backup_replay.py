@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any, Generic, Self, TypeVar, cast
 
 from ... import _core
-from ..._core import Entry
+from ..._core import Entry, copy_result
 from .. import _objects_layer
 from .._errors import ConfigError, FatalError, exception_for_log, safe_repr
 from .._paths import expand_path
@@ -38,7 +38,7 @@ class ReplayedEntry(Generic[R]):
     entry: Entry
     """The entry that was passed to `apply`."""
     result: R | None
-    """The return value of `apply`; None if it raised. It is not copied, so later entries may change it."""
+    """The return value of `apply`; None if it raised. It is copied, as for `Node.propose`."""
     error: Exception | None
     """The exception that `apply` raised, which the proposer received as the `__cause__` of an `ApplyError`."""
 
@@ -79,7 +79,7 @@ class BackupReplay(Iterator[ReplayedEntry[R]]):
             except Exception as raised:
                 outcome = error = raised
         if error is None:
-            return ReplayedEntry(entry, cast("R", outcome), None)
+            return ReplayedEntry(entry, cast("R", copy_result(outcome)), None)
         # The base class's rule applies, even if the subclass has a method of this name for another purpose.
         if StateMachine[R].is_fault(machine, error, None if self._folder is None else self._folder.path):
             raise error

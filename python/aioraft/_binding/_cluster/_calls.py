@@ -180,7 +180,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         return None, False
 
     async def _aioraft_stays_ready(self, seconds: float) -> bool | None:
-        """After a failed readiness probe: return whether a slow write excuses that (`SlowWriteGrace`); None if the
+        """After a failed readiness probe: return whether a pause of `apply` excuses that (`PauseGrace`); None if the
         probe should ask again. A client asks its host, within `seconds`.
         """
         return False
@@ -340,9 +340,11 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         `max_pending_bytes` is reached, `propose` waits for capacity (backpressure).
 
         `result`: the type of the result, such as a dataclass, a pydantic model or `list[Receipt]`. Without it, a plain
-        `Node` returns the object itself, but `from_env`, a client, and a group without a local replica return builtin
-        types: a dataclass as a dict. With it, all return the same copy, in which timezone-aware times are in UTC. The
-        copy is made right after this command, or after its batch if the state machine overrides `apply_batch`.
+        `Node` keeps the original classes, but `from_env`, a client, and a group without a local replica return builtin
+        types: a dataclass as a dict. With it, all return the same value, in which timezone-aware times are in UTC.
+
+        Builtin containers, dataclasses and models in the result are copied right after this command, or after its batch
+        if the state machine overrides `apply_batch`. A plain `Node` returns objects of other classes as they are.
 
         `key`: an idempotency key. Of all proposals with the same key, on any node, only the first is applied, and the
         others raise `AppliedWithoutResultError`. This makes it safe to retry a command after a crash, or when an HTTP

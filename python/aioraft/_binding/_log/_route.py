@@ -146,8 +146,11 @@ class Route(abc.ABC):
         """
 
     @abc.abstractmethod
-    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        """Return the result of the state machine's `query`. The read is linearizable unless `stale`."""
+    async def query_machine(self, question: bytes, stale: bool, seconds: float | None, copies: bool = True) -> Any:
+        """Return the result of the state machine's `query`. The read is linearizable unless `stale`.
+
+        Without `copies`, the result may be a part of the state, and the caller must encode it at once.
+        """
 
     @abc.abstractmethod
     def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Awaitable[Answer]:

@@ -1,6 +1,6 @@
 """Converts the result of `propose` or `query` to the type that the caller has passed as `result=`.
 
-A client gets a state machine's result as builtin types, and a node gets the object itself. Both encode it as a host
+A client gets a state machine's result as builtin types, and a node with its own classes. Both encode it as a host
 would, and decode that: so a result that fits in a test also fits in a worker, and is equal there. A node
 encodes the result of a command at once, as a host does, because the next command may change it.
 """
@@ -11,10 +11,11 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
+from ..._core import copy_result
 from .._codec._lowering import unchanged
 from .._codec._values import check_encodable, decoder
 from .._errors import ConfigError, Outcome, RaftError, UnreadableValueError, safe_repr
-from .._wire._outcomes import CopiedResult, copy_result
+from .._wire._outcomes import CopiedResult, encode_for_typed_call
 
 
 def result_reader(hint: object, *, is_applied: bool) -> Callable[[object], Any]:
@@ -29,7 +30,7 @@ def result_reader(hint: object, *, is_applied: bool) -> Callable[[object], Any]:
     def read(result: object) -> Any:
         """Return a copy of `result` with the type `hint`. Raises `UnreadableValueError` if it does not fit."""
         # A `CopiedResult` was encoded right after `apply`. If the encoding has failed, `encoded` is the exception.
-        value, encoded = result if type(result) is CopiedResult else copy_result(result)
+        value, encoded = result if type(result) is CopiedResult else encode_for_typed_call(result)
         try:
             if isinstance(encoded, Exception):
                 raise encoded
@@ -37,7 +38,7 @@ def result_reader(hint: object, *, is_applied: bool) -> Callable[[object], Any]:
         except Exception as cause:  # a hook of the class may raise anything
             what = ("the command was applied, so do not retry it; but its result") if is_applied else "the answer"
             error = UnreadableValueError(f"{what} does not fit result={_name_of(hint)}: {cause}")
-            error.outcome, error.values = Outcome.APPLIED if is_applied else None, {None: value}
+            error.outcome, error.values = Outcome.APPLIED if is_applied else None, {None: copy_result(value)}
             raise error from cause
 
     return read

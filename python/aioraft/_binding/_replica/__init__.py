@@ -13,8 +13,7 @@ The *driver* is the Rust side of a replica (`DriverHandle`). It runs Raft, and c
 | `_database_applier` | does the same for a state machine with a database, without blocking the event loop |
 | `_database_queries` | runs the queries of that database, the slow ones in threads |
 | `_writer_thread` | runs a checkpoint or a slow write of that database in a thread |
-| `_slow_write_grace` | keeps a ready node ready meanwhile |
-| `_result_copies` | encodes a state machine's results before later entries can change them |
+| `_pause_grace` | keeps a ready node ready meanwhile, and while entries wait for a snapshot |
 | `_upgrades` | calls the state machine's `upgrade`, and checks whether the members allow an upgrade |
 | `_scheduled_commands` | proposes the state machine's scheduled commands when they are due |
 | `_machine_record` | stores whether a data directory belongs to a state machine |

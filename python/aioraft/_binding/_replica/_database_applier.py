@@ -27,7 +27,6 @@ from ._checks._restart_replay_check import ReplayCheck
 from ._checks._row_checks import RowChecks
 from ._compared_machine import ComparedMachine, _entry_kind
 from ._replica_context import ReplicaContext
-from ._slow_write_grace import SlowWriteGrace
 from ._writer_thread import WriterThread
 
 _FIRST_WAIT_S: Final = 0.01
@@ -60,7 +59,6 @@ class DatabaseApplier(ComparedMachine):
         """
         self._database = self._machine._aioraft_database()
         self._checkpoint_warning = ShortageWarning("a checkpoint of the database")
-        self.slow_write_grace = self._grace = SlowWriteGrace(route.config.election_timeout)
         self.make_durable = self._make_durable
         if raised is not None and route.config.consistency_checks:
             self.row_checks = RowChecks(self.copies, raised, self._database.scanner, route.config.max_entry_bytes)
@@ -198,7 +196,7 @@ class DatabaseApplier(ComparedMachine):
             return
         self._checkpoint_warning.reset()
         self.checkpoint = ended
-        self._grace.begin_pause()
+        self.pause_grace.begin_pause()
         self._driver.pause_entries()
 
     def _end_checkpoint(self, ended: asyncio.Future[object]) -> None:
@@ -208,7 +206,7 @@ class DatabaseApplier(ComparedMachine):
         """
         self.checkpoint = None
         ended.set_result(None)
-        self._grace.end_pause()
+        self.pause_grace.end_pause()
         self._driver.resume_entries()
 
     # Slow writes
@@ -236,7 +234,7 @@ class DatabaseApplier(ComparedMachine):
         if thread.has_ended:
             return self._finish_slow_write(entry)
         self._is_paused_for_write = True
-        self._grace.begin_pause()
+        self.pause_grace.begin_pause()
         self._driver.pause_entries(entry)
         return []
 
@@ -264,7 +262,7 @@ class DatabaseApplier(ComparedMachine):
         self._driver.resume_entries()
         if self._is_paused_for_write:
             self._is_paused_for_write = False
-            self._grace.end_pause()
+            self.pause_grace.end_pause()
             # `_dispatch` makes the driver pass the entry again now, so that it counts as applied.
             self._driver._dispatch()  # reads are waiting, and the next turn of a busy loop may be far away
 

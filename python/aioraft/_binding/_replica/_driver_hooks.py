@@ -11,7 +11,6 @@ from ._checks._apply_failures import ApplyFailures
 from ._checks._restart_replay_check import ReplayCheck
 from ._checks._row_checks import RowChecks
 from ._checks._state_comparison import StateComparison
-from ._result_copies import ResultCopies
 from ._upgrades import Upgrades
 
 
@@ -36,7 +35,6 @@ class DriverHooks:
     comparison: StateComparison
     failures: ApplyFailures | None
     row_checks: RowChecks | None
-    result_copies: ResultCopies | None
     is_fault: Callable[[BaseException], bool] | None
     """Gets each exception of `apply`, and returns whether that is a fault of this host, which stops the replica."""
     keep_outcome: Callable[[object, bool], bytes | None] | None
@@ -45,5 +43,7 @@ class DriverHooks:
     """Gets each exception that is a command's result, with its index and wall time. Returns whether it is declared."""
     on_client_error: Callable[[BaseException, int], bytes]
     """Gets each undeclared exception for a client, with its entry's index. Returns the frames to send along."""
+    on_snapshot_pause: Callable[[bool], None]
+    """Gets True when entries begin to wait for a snapshot that reads the live state, and False when they resume."""
     on_end: Callable[[], None] | None
     """Called once the driver has ended, and before the calls that wait for that end."""

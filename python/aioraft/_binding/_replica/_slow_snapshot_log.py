@@ -18,8 +18,9 @@ _INTERVAL_S: Final = 600.0
 """The shortest time between two warnings of a process, which may have thousands of groups."""
 
 _SNAPSHOT_ADVICE: Final = (
-    "Let snapshot() copy the state, and then yield it in small chunks: one long call such as pickle.dumps holds the "
-    "GIL even in a thread. In a Replicated class, keep large collections in a Table. See "
+    "Let snapshot() yield the state in small chunks: one long call such as pickle.dumps holds the GIL even in a "
+    "thread. Commands then wait for the last chunk, unless the class copies its state first, and sets "
+    "aioraft_snapshot_copies_state = True. In a Replicated class, keep large collections in a Table. See "
     "docs/advanced/state-machines.md#snapshots-and-log-compaction"
 )
 _MAKE_DURABLE_ADVICE: Final = "Let make_durable() return a function for its slow part, which then runs in a thread"

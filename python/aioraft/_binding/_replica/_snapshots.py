@@ -7,6 +7,8 @@ before a long snapshot is complete. If `snapshot()` returns bytes, `take` writes
 the loop, a short slice of time in each turn, and calls a callable in a thread. None of this is an asyncio task. So a
 program that cancels all tasks does not cancel a snapshot, and asyncio does not report one as pending when the loop
 ends.
+
+A *live* snapshot reads the state itself instead of a copy. The driver applies no entry until its `Capture` has ended.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from .._errors import describe_type, exception_for_log
 from .._runtime import runtime
 from .._runtime._threads import run_in_thread
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage
-from .._state_machine import Chunk, SnapshotData, StateMachine, restore_at_once
+from .._state_machine import Chunk, SnapshotData, StateMachine, TakenSnapshot, restore_at_once
 from ._slow_snapshot_log import slow_snapshots
 from ._snapshot_pace import SnapshotPace
 
@@ -52,17 +54,23 @@ _log = logging.getLogger("aioraft.snapshot")
 
 def take(driver: DriverHandle, machine: StateMachine[Any], capture: Capture) -> None:
     """Call `snapshot` of `machine`, and write the result to `capture`. Raises only `_EXIT_EXCEPTIONS`."""
-    loop = asyncio.get_running_loop()
     slow_snapshots.begin_snapshot()
     try:
         with slow_snapshots.timing(capture):
-            returned: Any = _make_durable(machine, capture) if capture.is_metadata_snapshot else machine.snapshot()
+            if capture.is_metadata_snapshot:
+                taken = TakenSnapshot(_make_durable(machine, capture), is_live=False)
+            else:
+                taken = machine._aioraft_take_snapshot()
+            if taken.is_live:
+                capture.pause_entries()
+            returned: Any = taken.data
             if _is(returned, *_CHUNK):
                 _write_value(capture, returned)
             elif callable(returned) and not _is(returned, Iterable):
                 _start_thread(capture, returned, ShortageWarning("a snapshot"))
             else:
-                _ChunkReader(driver, capture, _as_iterator(returned), loop).start()
+                pace = SnapshotPace(driver, is_live=taken.is_live)
+                _ChunkReader(driver, capture, _as_iterator(returned), pace).start()
     except BaseException as error:
         _fail(capture, error)
         if isinstance(error, _EXIT_EXCEPTIONS):
@@ -97,18 +105,16 @@ def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
 class _ChunkReader:
     """Reads an iterable on the event loop, a slice at a time, no faster than the disk writes the chunks."""
 
-    def __init__(
-        self, driver: DriverHandle, capture: Capture, chunks: Iterator[object], loop: asyncio.AbstractEventLoop
-    ) -> None:
+    def __init__(self, driver: DriverHandle, capture: Capture, chunks: Iterator[object], pace: SnapshotPace) -> None:
         self._driver = driver
         self._capture = capture
         self._chunks = chunks
-        self._loop = loop
-        self._pace = SnapshotPace(driver)
+        self._loop = asyncio.get_running_loop()
+        self._pace = pace
         self._context = contextvars.copy_context()  # all slices run in this context, as if one task read the chunks
 
     def start(self) -> None:
-        """Read the first chunk before the next `apply`: a generator must capture the state before its first `yield`."""
+        """Read the first chunk before the next `apply`: a generator may copy the state before its first `yield`."""
         self._capture.open(chunked=True)
         self._context.run(self._read_slice, until=0.0)
 
@@ -146,7 +152,7 @@ class _ChunkReader:
     def _resume(self) -> None:
         """Read the next slice, or close the iterable if the snapshot was ended meanwhile."""
         if self._capture.is_over:
-            _close(self._chunks)
+            _abandon(self._capture, self._chunks)
             return
         with slow_snapshots.timing(self._capture):
             self._read_slice(until=runtime.monotonic() + self._pace.begin_slice())
@@ -187,7 +193,7 @@ def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
                 runtime.pause_thread(_PAUSE_S)
                 until = runtime.monotonic() + _THREAD_SLICE_S
             if capture.is_over:
-                _close(chunks)
+                _abandon(capture, chunks)
                 return
         capture.finish()
     except BaseException as error:
@@ -250,11 +256,12 @@ def _fail(capture: Capture, error: BaseException) -> None:
     capture.fail(f"{method}() raised {exception_for_log(error)}")
 
 
-def _close(chunks: Iterator[object]) -> None:
-    """Close an abandoned iterator of chunks, so that a generator's `finally` runs now.
+def _abandon(capture: Capture, chunks: Iterator[object]) -> None:
+    """Stop reading a snapshot that the driver has ended. Close its iterator, so that a generator's `finally` runs now.
 
     An error there has no effect any more.
     """
+    capture.fail("it was abandoned")  # this only resumes the entries that have waited for it
     close = getattr(chunks, "close", None)
     if close is not None:
         try:

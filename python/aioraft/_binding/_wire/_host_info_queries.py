@@ -34,7 +34,7 @@ class ProbeReadiness(NamedTuple):
 
 
 class StaysReady(NamedTuple):
-    """A readiness probe has failed: does a slow write excuse that? Answered by `SlowWriteGrace`."""
+    """A readiness probe has failed: does a pause of `apply` excuse that? Answered by `PauseGrace`."""
 
     is_own_node: bool
     """Whether a worker asks its machine's node, whose readiness the probe is about. Other clients have caught up when

@@ -1,7 +1,7 @@
-"""Copies a result within a process by pickling it, so that the copy keeps the original classes.
+"""Keeps a result as a pickle, so that later copies of it have the original classes.
 
-A call on a node returns the object itself, so a retry or a watcher there must not get a dict in place of a dataclass.
-These pickles never leave their process.
+A call on a node returns these classes, so a retry or a watcher there must not get a dict in place of a dataclass.
+Unlike a copy, a pickle has a size that can be limited. These pickles never leave their process.
 """
 
 from __future__ import annotations
@@ -9,7 +9,9 @@ from __future__ import annotations
 import contextlib
 import io
 import pickle
-from typing import TYPE_CHECKING, Any
+import types
+import weakref
+from typing import TYPE_CHECKING, Any, Final
 
 from ._outcomes import IMMUTABLE, decode
 
@@ -34,6 +36,25 @@ class _BoundedBuffer(io.BytesIO):
         return super().write(data)
 
 
+_local_definitions: Final[weakref.WeakValueDictionary[tuple[int, str], object]] = weakref.WeakValueDictionary()
+"""The pickled classes and functions that cannot be imported, by their ID and name."""
+
+
+class _Pickler(pickle.Pickler):
+    """Also pickles lambdas, and classes that are local to a function, as references into this process."""
+
+    def reducer_override(self, obj: Any, /) -> Any:
+        if not isinstance(obj, type | types.FunctionType) or "<" not in obj.__qualname__:
+            return NotImplemented
+        key = id(obj), obj.__qualname__
+        _local_definitions[key] = obj
+        return _find_local_definition, (key,)
+
+
+def _find_local_definition(key: tuple[int, str]) -> object:
+    return _local_definitions[key]
+
+
 def pickle_result(value: object, max_bytes: int) -> bytes | None:
     """Return a pickle of a result, from which `restore_result` can make copies.
 
@@ -44,8 +65,8 @@ def pickle_result(value: object, max_bytes: int) -> bytes | None:
         return None
     file = _BoundedBuffer(max_bytes)
     try:
-        pickle.dump(value, file)
-    except Exception:  # a class that is local to a function, or too many bytes
+        _Pickler(file).dump(value)
+    except Exception:  # a handle in a private attribute, or too many bytes
         return None
     return file.getvalue()
 

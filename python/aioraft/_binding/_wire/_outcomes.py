@@ -25,7 +25,7 @@ from .._codec._type_hints import msgspec
 from .._codec._values import raw
 from .._compat.wire_errors import module_on_wire
 from .._embedded_database import UNFINISHED
-from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
+from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError, cause_or_self
 from ._declared_errors import describe, is_declared, revive_refusal
 from ._entries import APPLICATION
 from ._remote_tracebacks import decode_trailer
@@ -113,7 +113,7 @@ class CopiedResult(NamedTuple):
     """The exception if it cannot be encoded."""
 
 
-def copy_result(value: object) -> CopiedResult:
+def encode_for_typed_call(value: object) -> CopiedResult:
     """Encode a result now, before the next entry can change it. The driver calls this for a proposal with `result=`."""
     try:
         return CopiedResult(value, encode_result(value))
@@ -351,7 +351,7 @@ async def await_query(pending: Awaitable[T]) -> T:
     try:
         return await pending
     except ApplyError as error:
-        cause = error.__cause__ or error
+        cause = cause_or_self(error)
         raise cause from cause.__cause__
 
 

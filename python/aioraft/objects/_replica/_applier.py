@@ -45,7 +45,6 @@ class ObjectsApplier(Applier):
         self._replica = replica
         self.own = objects._aioraft_own
         self.copies = objects._aioraft_copies
-        self.result_copies = objects._result_copies
         self.backend = self._backend = LocalBackend(replica, objects)
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: ApplyFailures | None) -> Objects:

@@ -136,7 +136,10 @@ class Instance:
         stop_if_abandoned()
         version = self._version
         try:
-            taken: Any = self.machine.snapshot()
+            taken: Any
+            taken, is_live = self.machine._aioraft_take_snapshot()
+            if is_live:  # a node applies nothing until it has read such a snapshot
+                meanwhile = ()
             is_function = callable(taken) and not hasattr(taken, "__iter__")
             if is_function:
                 self.apply_all(meanwhile)

@@ -16,11 +16,11 @@ pub struct DriverHooks {
     pub(super) failures: Option<Py<PyAny>>,
     pub(super) comparison: Option<Py<PyAny>>,
     pub(super) row_checks: Option<Py<PyAny>>,
-    pub(super) result_copies: Option<Py<PyAny>>,
     pub(super) is_fault: Option<Py<PyAny>>,
     pub(super) keep_outcome: Option<Py<PyAny>>,
     pub(super) on_exception: Option<Py<PyAny>>,
     pub(super) on_client_error: Option<Py<PyAny>>,
+    pub(super) on_snapshot_pause: Option<Py<PyAny>>,
     pub(super) on_end: Option<Py<PyAny>>,
 }
 
@@ -41,11 +41,11 @@ impl<'a, 'py> FromPyObject<'a, 'py> for DriverHooks {
             failures: hook("failures")?,
             comparison: hook("comparison")?,
             row_checks: hook("row_checks")?,
-            result_copies: hook("result_copies")?,
             is_fault: hook("is_fault")?,
             keep_outcome: hook("keep_outcome")?,
             on_exception: hook("on_exception")?,
             on_client_error: hook("on_client_error")?,
+            on_snapshot_pause: hook("on_snapshot_pause")?,
             on_end: hook("on_end")?,
         })
     }

@@ -127,8 +127,6 @@ async def test_a_typed_result_shows_the_state_right_after_its_own_command(way, o
         home = {"node": node, "client": client, "group": await node.groups("numbers", make).open("a")}[way]
         calls = [home.propose(b"", result=Invoices, key=f"{it}" if it % 2 else None) for it in range(20)]
         assert sorted(it.last_number for it in await asyncio.gather(*calls)) == list(range(1, 21))
-        if way != "client":
-            assert await home.propose(b"") is home.state_machine.invoices
 
 
 def test_blocking_calls_take_a_type(tmp_path):

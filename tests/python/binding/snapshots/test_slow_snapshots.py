@@ -34,6 +34,8 @@ def slow_chunk():
 
 
 class Machine(aioraft.StateMachine[None]):
+    aioraft_snapshot_copies_state = True
+
     def __init__(self, take):
         self.take = take
 
@@ -70,6 +72,7 @@ async def test_a_snapshot_that_blocks_the_loop_is_logged_once_with_the_remedy(ta
     [warning] = await warnings_of_snapshots(takes, caplog)
     assert "blocked the event loop" in warning
     assert "chunks" in warning
+    assert "aioraft_snapshot_copies_state" in warning
 
 
 async def test_a_slow_snapshot_in_a_thread_is_not_logged(caplog):

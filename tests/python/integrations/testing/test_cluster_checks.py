@@ -323,6 +323,8 @@ def test_a_restore_that_merges_is_found():
 @pytest.mark.parametrize("form", ["function", "generator"])
 def test_a_snapshot_that_sees_later_commands_is_found(form):
     class Late(Stock):
+        aioraft_snapshot_copies_state = True
+
         def snapshot(self):
             return super().snapshot if form == "function" else self.chunks()
 
@@ -334,6 +336,8 @@ def test_a_snapshot_that_sees_later_commands_is_found(form):
             super().restore(data if form == "function" else b"".join(data))
 
     assert "when it is read" in finding(Late)
+    Late.aioraft_snapshot_copies_state = False  # a node then applies nothing while it reads
+    assert run(Late).findings() == []
 
 
 def test_a_snapshot_that_raises_is_reported_with_its_line():

@@ -465,10 +465,14 @@ def test_another_thread_keeps_its_clock_meanwhile() -> None:
 @pytest.mark.slow
 def test_a_snapshot_that_observes_later_entries_is_found() -> None:
     class Lazy(Stock):
+        aioraft_snapshot_copies_state = True
+
         def snapshot(self) -> Any:
             return lambda: json.dumps(self.items, sort_keys=True).encode()
 
     class LazyChunks(Stock):
+        aioraft_snapshot_copies_state = True
+
         def snapshot(self) -> Any:
             return (f"{sku} {self.items.get(sku, 0)} ".encode() for sku in sorted(self.items))
 
@@ -492,6 +496,8 @@ def test_a_snapshot_that_observes_later_entries_is_found() -> None:
             self.bytes = bytearray(data)
 
     class Iterates(Stock):
+        aioraft_snapshot_copies_state = True
+
         def snapshot(self) -> Any:
             return (json.dumps(item).encode() for item in self.items.items())
 
@@ -502,6 +508,8 @@ def test_a_snapshot_that_observes_later_entries_is_found() -> None:
         error = failure(kind)
         assert (kind, error.check) == (kind, "a snapshot does not observe later entries")
         assert error.entry is not None
+    LazyChunks.aioraft_snapshot_copies_state = False  # a node then applies nothing while it reads
+    run(LazyChunks, seed=QUICK_SEED, seconds=180)
 
 
 @pytest.mark.slow

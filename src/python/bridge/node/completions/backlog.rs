@@ -1,9 +1,11 @@
 //! `Backlog`: the completions that are left for a later slice.
 
 use std::collections::VecDeque;
+use std::sync::Weak;
 
 use pyo3::prelude::*;
 
+use crate::app_channel::capture::Capture;
 use crate::app_channel::{AppliedCommand, Completion};
 use crate::bridge::state_machine::snapshot_reader::Restoring;
 
@@ -18,6 +20,9 @@ pub struct Backlog {
     pub batch: Option<UnappliedEntries>,
     /// The rest of a `Completion::Restore`. Later completions wait for it.
     pub restoring: Option<Box<Restoring>>,
+    /// A snapshot that reads the live state, so that entries wait for it (rule C3). The reference is weak, because a
+    /// capture fails when the application drops it.
+    pub live_snapshot: Option<Weak<dyn Capture>>,
     /// Clients' queries that wait until the replay is checked (rule E2).
     pub deferred_queries: Vec<Completion>,
     /// Clients' queries that wait until a new replica has caught up (rule C14).
@@ -42,6 +47,11 @@ impl Backlog {
     /// Whether a thread restores the state, so that the completions must wait (rule C9).
     pub fn awaits_thread(&self, py: Python<'_>) -> bool {
         self.restoring.as_ref().is_some_and(|restoring| restoring.awaited(py).is_some())
+    }
+
+    /// Whether `live_snapshot` has been read or has failed. Another thread can cause that at any time.
+    pub fn has_live_snapshot_ended(&self) -> bool {
+        self.live_snapshot.as_ref().is_some_and(|capture| capture.upgrade().is_none_or(|capture| capture.is_over()))
     }
 
     /// Puts the deferred queries first. They keep their order: the end of a wait must not overtake its beginning.

@@ -12,7 +12,7 @@
 //! | `call_results` | ends all other calls with the driver's answer |
 //! | `waiters` | resolves the calls that wait for an applied index, a leader, or capacity |
 //! | `snapshots`, `upgrades` | takes and restores snapshots; runs version upgrades |
-//! | `pauses` | decides what is handled while a thread works on the state machine |
+//! | `pauses` | decides what is handled while a thread or a snapshot works on the state machine |
 //! | `slice`, `backlog`, `rearm` | times a slice, keeps what is left, and schedules the next one |
 
 mod apply;
@@ -145,10 +145,11 @@ impl Dispatcher<'_> {
         } else if backlog.awaits_thread(py) {
             self.handle_beside_thread(py, backlog);
             return Ok(());
-        } else if self.is_paused() {
+        } else if self.must_entries_wait(backlog) {
             self.receive(backlog);
             self.abandon_slow_write_if_stopped(backlog);
         }
+        self.check_live_snapshot(py, backlog);
         self.handle_backlog(this, backlog)
     }
 
@@ -195,8 +196,8 @@ impl Dispatcher<'_> {
             if self.slice.is_over {
                 return Ok(());
             }
-            // During a pause, entries wait for a thread, and only completions that may overtake them are handled.
-            let next = if self.is_paused() {
+            // During a pause, entries wait, and only completions that may overtake them are handled.
+            let next = if self.must_entries_wait(backlog) {
                 self.next_during_pause(backlog).and_then(|position| backlog.completions.remove(position))
             } else if let Some(restoring) = backlog.restoring.take() {
                 backlog.restoring = self.restore(this, restoring)?;
@@ -282,7 +283,7 @@ impl Dispatcher<'_> {
                 QueryCaller { token, call, deadline_ns: u64::MAX },
                 payload,
             )?,
-            Completion::Capture(capture) => self.capture(this, capture)?,
+            Completion::Capture(capture) => self.capture(this, capture, backlog)?,
             Completion::Restore { file, source } => {
                 backlog.restoring = self.restore(this, Box::new(Restoring::new(file, source)))?;
             }

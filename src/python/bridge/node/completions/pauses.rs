@@ -1,5 +1,5 @@
 //! Which completions are handled while entries must wait, because a thread works on the state machine: for a restore, a
-//! slow write or a checkpoint of its database.
+//! slow write or a checkpoint of its database. Entries also wait while a snapshot reads the live state.
 
 use pyo3::prelude::*;
 
@@ -19,12 +19,20 @@ pub(super) fn is_about_node(request: &Completion) -> bool {
 }
 
 impl Dispatcher<'_> {
+    /// Whether entries wait for the database.
     #[inline]
     pub(super) fn is_paused(&self) -> bool {
         self.app_channel.activity.pause().is_some()
     }
 
-    /// The position of the first completion that need not wait for a [`Pause`] (rule C10). The state is readable
+    /// Whether entries wait for the database or for a snapshot. The latter is no [`Pause`]: any group can have one, and
+    /// the driver must not take it for a stall.
+    #[inline]
+    pub(super) fn must_entries_wait(&self, backlog: &Backlog) -> bool {
+        self.is_paused() || backlog.live_snapshot.is_some()
+    }
+
+    /// The position of the first completion that need not wait with the entries (rules C3, C10). The state is readable
     /// meanwhile, and a read that needs a waiting entry waits for the applied index.
     pub(super) fn next_during_pause(&self, backlog: &Backlog) -> Option<usize> {
         let may_overtake = |completion: &Completion| match completion {
@@ -71,6 +79,11 @@ impl Dispatcher<'_> {
         {
             restoring.close(); // the thread ends at its next chunk
         }
+        self.enforce_deadlines(py, backlog);
+    }
+
+    /// Lets calls time out whose completions are queued behind a restore.
+    pub(super) fn enforce_deadlines(&mut self, py: Python<'_>, backlog: &mut Backlog) {
         for completion in std::mem::take(&mut backlog.completions) {
             match completion {
                 Completion::Ended(

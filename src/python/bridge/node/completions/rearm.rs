@@ -17,14 +17,14 @@ impl Dispatcher<'_> {
         mut backlog: Backlog,
         has_more_waiters: bool,
     ) -> PyResult<()> {
-        let is_blocked_by_pause = self.is_paused() && self.next_during_pause(&backlog).is_none();
+        let is_blocked_by_pause = self.must_entries_wait(&backlog) && self.next_during_pause(&backlog).is_none();
         let mut rearmed = Ok(());
         if has_more_waiters {
             rearmed = self.schedule_next_slice(this);
         } else if is_blocked_by_pause || backlog.awaits_thread(this.py()) {
             self.clear_waker();
-            // The thread wakes the loop when it ends. Until then, only a new completion is a reason for a slice.
-            if self.receive(&mut backlog) {
+            // The thread or the snapshot wakes the loop when it ends, but may just have done so.
+            if self.receive(&mut backlog) || backlog.has_live_snapshot_ended() || self.can_resume_capture() {
                 self.handle.waker.wake();
             }
         } else {
@@ -58,18 +58,15 @@ impl Dispatcher<'_> {
     fn go_idle(&self, backlog: &mut Backlog) {
         self.clear_waker();
         self.app_channel.completions.take(&mut backlog.completions);
-        let can_resume_capture = self
-            .handle
-            .state
-            .lock()
-            .capture_space_waiters
-            .iter()
-            .any(|(capture, _)| capture.get().inner.has_capacity());
-        if !backlog.is_empty() || can_resume_capture {
+        if !backlog.is_empty() || self.can_resume_capture() {
             self.handle.waker.wake();
         } else if !self.handle.logs.queue.is_empty() {
             self.handle.waker.wake_for_logs();
         }
+    }
+
+    fn can_resume_capture(&self) -> bool {
+        self.handle.state.lock().capture_space_waiters.iter().any(|(capture, _)| capture.get().inner.has_capacity())
     }
 
     /// This order loses no wake-up: a completion or log record that arrives after the acknowledgements sets the waker

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 
 use super::Dispatcher;
+use super::backlog::Backlog;
 use crate::app_channel::capture::Capture;
-use crate::app_channel::{ReplayRequest, Request, Work};
+use crate::app_channel::{Completion, ReplayRequest, Request, Work};
 use crate::bridge::node::handle::DriverHandle;
 use crate::bridge::state_machine::ApplyFailed;
 use crate::bridge::state_machine::snapshot_reader::Restoring;
+use crate::bridge::state_machine::snapshot_writer;
 use crate::interrupts;
 
 impl Dispatcher<'_> {
@@ -18,6 +20,7 @@ impl Dispatcher<'_> {
         &mut self,
         this: &Bound<'_, DriverHandle>,
         capture: Arc<dyn Capture>,
+        backlog: &mut Backlog,
     ) -> Result<(), ApplyFailed> {
         if self.handle.has_stopped_applying() {
             return Ok(());
@@ -28,16 +31,41 @@ impl Dispatcher<'_> {
         capture.append_extra_meta(self.app_channel.results.encode_for_snapshot());
         capture.append_extra_meta(self.handle.state_machine.versions.encode_for_snapshot(capture.index()));
         let apply_guard = self.enter_apply(Work::Snapshot);
-        let taken = self.handle.state_machine.capture(this.as_any(), Arc::clone(&capture));
+        let writer = snapshot_writer::Capture::new(Arc::clone(&capture), Arc::clone(&self.handle.waker));
+        let is_live = self.handle.state_machine.capture(this.as_any(), writer);
         drop(apply_guard);
-        // This is only an exception such as KeyboardInterrupt. An ordinary failure was reported through `capture`.
-        if let Err(error) = taken {
-            // Python may not have failed the capture yet, and the exception's traceback keeps it from being dropped.
-            capture.fail("the snapshot was interrupted");
-            interrupts::report(this.py(), error, None);
+        match is_live {
+            Ok(true) if !capture.is_over() => {
+                backlog.live_snapshot = Some(Arc::downgrade(&capture));
+                self.handle.state_machine.report_snapshot_pause(this.py(), true);
+            }
+            Ok(_) => {}
+            // This is only an exception such as KeyboardInterrupt. An ordinary failure was reported through `capture`.
+            Err(error) => {
+                // Python may not have failed the capture yet, and the exception's traceback keeps it from being dropped.
+                capture.fail("the snapshot was interrupted");
+                interrupts::report(this.py(), error, None);
+            }
         }
         self.slice.read_clock();
         Ok(())
+    }
+
+    /// Lets entries be applied again if the snapshot of the live state has ended, or the driver has (rule C3).
+    pub(super) fn check_live_snapshot(&mut self, py: Python<'_>, backlog: &mut Backlog) {
+        let Some(live_snapshot) = &backlog.live_snapshot else { return };
+        // A group that has ended must not wait for the snapshot. The driver fails captures only when the node ends.
+        if matches!(backlog.completions.back(), Some(Completion::Stopped { .. }))
+            && let Some(capture) = live_snapshot.upgrade()
+        {
+            capture.fail("the replica ended first");
+        }
+        if backlog.has_live_snapshot_ended() {
+            backlog.live_snapshot = None;
+            self.handle.state_machine.report_snapshot_pause(py, false);
+        } else if backlog.completions.iter().any(|it| matches!(it, Completion::Restore { .. })) {
+            self.enforce_deadlines(py, backlog);
+        }
     }
 
     /// Takes one step of a restore, and returns the rest. The state and the applied index change together, in the last

@@ -32,7 +32,7 @@ impl Dispatcher<'_> {
         self.warn_of_slow_commands(slow);
         self.app_channel.cursor.set_applied(applied.index);
         // The caller reads the outcome from the version.
-        self.keep_for_caller(py, applied, Ok(py.None().into_bound(py)), None, proposals);
+        self.keep_for_caller(py, applied, Ok(py.None().into_bound(py)), proposals);
         Ok(())
     }
 

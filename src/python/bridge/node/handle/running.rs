@@ -219,7 +219,8 @@ impl DriverHandle {
         let backlog_bytes =
             app_channel.completions.unapplied_bytes() + app_channel.completions.unapplied_bytes_of_groups();
         let mut state = self.state.lock();
-        let end = if !groups_have_work && app_channel.activity.pause().is_some() {
+        let is_paused = app_channel.activity.pause().is_some() || state.backlog.live_snapshot.is_some();
+        let end = if !groups_have_work && is_paused {
             SliceEnd::Paused
         } else if groups_have_work || !state.backlog.is_empty() {
             SliceEnd::WorkLeft {

@@ -1,7 +1,8 @@
-"""`SlowWriteGrace`: keeps a ready node ready while its database runs a slow write (rule H8).
+"""`PauseGrace`: keeps a ready node ready while its entries wait for a slow write or a snapshot (rule H8).
 
-Every node runs the same write at the same time, so none can pass the read barrier of a readiness probe. All of them
-would leave the load balancer at once, although their stale reads and their other handlers still work.
+Every node runs the same write at the same time, and snapshots can overlap, so none may pass the read barrier of a
+readiness probe. All of them would leave the load balancer at once, although their stale reads and their other handlers
+still work.
 """
 
 from __future__ import annotations
@@ -29,10 +30,11 @@ _LAG_ELECTION_TIMEOUTS: Final = 10
 """For how many election timeouts, and at least seconds, the node may lag. A stall takes as long (rule H4)."""
 
 
-class SlowWriteGrace:
+class PauseGrace:
     """Decides whether a node stays ready although a probe has found that it has not caught up.
 
-    A *pause* is the time in which entries wait for a slow write or a checkpoint in a thread.
+    A *pause* is the time in which entries wait for a slow write or a checkpoint in a thread, or for a snapshot that
+    reads the live state.
     """
 
     def __init__(self, election_timeout_s: float) -> None:
@@ -40,7 +42,9 @@ class SlowWriteGrace:
         """Whether the node has been ready, and has failed no probe since."""
         self._lag_limit_s = _LAG_ELECTION_TIMEOUTS * max(election_timeout_s, 1.0)
         self._paused_at_s: float | None = None
-        self._slow_pause_ended_s = -math.inf
+        self._is_snapshot = False
+        """Whether the current pause is for a snapshot. That may take any time, and is no stall."""
+        self._grace_until_s = -math.inf
         self._confirmation: asyncio.Task[None] | None = None
         self._confirmed_at_s = -math.inf
         self._target_index = 0
@@ -54,20 +58,34 @@ class SlowWriteGrace:
     def end_pause(self) -> None:
         now_s = runtime.monotonic()
         if self._paused_at_s is not None and now_s - self._paused_at_s >= _SLOW_S:
-            self._slow_pause_ended_s = now_s
+            self._grace_until_s = now_s + _AFTER_PAUSE_S
         self._paused_at_s = None
+
+    def on_snapshot_pause(self, is_paused: bool) -> None:
+        """Begin or end a pause for a snapshot. The driver calls this."""
+        self._is_snapshot = is_paused
+        if is_paused:
+            self.begin_pause()
+            return
+        now_s = runtime.monotonic()
+        duration_s = 0.0 if self._paused_at_s is None else now_s - self._paused_at_s
+        self.end_pause()
+        if duration_s >= _SLOW_S:
+            # The other nodes have kept committing, so the backlog has grown with the length of the pause.
+            self._grace_until_s = max(self._grace_until_s, now_s + min(duration_s, self._lag_limit_s))
+            self._target_set_s = now_s
 
     def handle_failed_probe(self, driver: DriverHandle) -> bool | None:
         """Return whether the node stays ready; None if the probe should ask again in a moment.
 
-        If no slow write explains the failure, the node must catch up before it is ready again.
+        If no pause explains the failure, the node must catch up before it is ready again.
         """
         if not self._may_explain_lag():
             self.is_ready = False
         return self.is_ready and self.excuses_lag(driver)
 
     def excuses_lag(self, driver: DriverHandle) -> bool | None:
-        """Return whether only a healthy slow write delays this node, and its leader still confirms it; None if that is
+        """Return whether only a healthy pause delays this node, and its leader still confirms it; None if that is
         not known yet.
         """
         status = driver.status()
@@ -78,7 +96,8 @@ class SlowWriteGrace:
             if self._confirmation is None or self._confirmation.done():
                 self._confirmation = start_task(self._confirm(driver))
             return None
-        if driver.applied < self._target_index and now_s - self._target_set_s > self._lag_limit_s:
+        is_far_behind = driver.applied < self._target_index and now_s - self._target_set_s > self._lag_limit_s
+        if is_far_behind and not self._is_snapshot:
             return False
         is_pause_slow = self._paused_at_s is not None and now_s - self._paused_at_s >= _SLOW_S
         return True if is_pause_slow or self._has_slow_pause_just_ended() else None
@@ -87,7 +106,7 @@ class SlowWriteGrace:
         return self._paused_at_s is not None or self._has_slow_pause_just_ended()
 
     def _has_slow_pause_just_ended(self) -> bool:
-        return runtime.monotonic() - self._slow_pause_ended_s < _AFTER_PAUSE_S
+        return runtime.monotonic() < self._grace_until_s
 
     async def _confirm(self, driver: DriverHandle) -> None:
         """Ask the leader for a read index. Only a leader that has a quorum answers."""
