@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from typing import Any, Final
 
 from ._binding._errors import RaftError
@@ -100,7 +100,6 @@ class _Spans(Tracer):
     def carry(self) -> Callable[[], object]:
         return functools.partial(contexts.attach, contexts.get_current())
 
-    @contextlib.contextmanager
     def _span(
         self,
         name: str,
@@ -109,22 +108,38 @@ class _Spans(Tracer):
         parent: contexts.Context | None = None,
         *,
         has_children: bool = True,
-    ) -> Generator[None, None, None]:
-        """Run the body in a span. Unlike the SDK, this omits an exception's message, which often quotes a value."""
-        span = self._tracer.start_span(name.strip(), parent, kind, attributes)
-        token = contexts.attach(trace.set_span_in_context(span if has_children else trace.INVALID_SPAN, parent))
-        is_abandoned = False
+    ) -> Scope:
+        start = functools.partial(self._tracer.start_span, name.strip(), parent, kind, attributes)
+        return _SpanScope(start, kind, parent, has_children=has_children)
+
+
+class _SpanScope:
+    """Runs its body in a span. Unlike the SDK, this omits an exception's message, which often quotes a value.
+
+    It is a class, because `contextlib.contextmanager` assigns to the exception, which a frozen one refuses.
+    """
+
+    def __init__(
+        self, start: Callable[[], trace.Span], kind: SpanKind, parent: contexts.Context | None, *, has_children: bool
+    ) -> None:
+        self._start = start
+        self._kind = kind
+        self._parent = parent
+        self._has_children = has_children
+
+    def __enter__(self) -> None:
+        self._span = self._start()
+        current = self._span if self._has_children else trace.INVALID_SPAN
+        self._token = contexts.attach(trace.set_span_in_context(current, self._parent))
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object, /) -> None:
         try:
-            yield
-        except BaseException as error:
-            is_abandoned = isinstance(error, GeneratorExit)  # its coroutine is closed in another context
-            if isinstance(error, Exception) or kind is SpanKind.CONSUMER:
-                _mark_failed(span, error)
-            raise
+            if error is not None and (isinstance(error, Exception) or self._kind is SpanKind.CONSUMER):
+                _mark_failed(self._span, error)
         finally:
-            if not is_abandoned:
-                contexts.detach(token)
-            span.end()
+            if not isinstance(error, GeneratorExit):  # an abandoned coroutine is closed in another context
+                contexts.detach(self._token)
+            self._span.end()
 
 
 def _mark_failed(span: trace.Span, error: BaseException) -> None:

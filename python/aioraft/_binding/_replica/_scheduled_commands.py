@@ -25,6 +25,7 @@ from .._errors import (
     NodeClosedError,
     OutcomeUnknownError,
     ReadTimeoutError,
+    cause_or_self,
     describe_type,
     exception_for_log,
     safe_repr,
@@ -180,7 +181,7 @@ class CommandScheduler:
         except (NodeClosedError, FatalError):
             raise
         except ApplyError as error:
-            return self._back_off("apply raised for the scheduled command", error.__cause__ or error)
+            return self._back_off("apply raised for the scheduled command", cause_or_self(error))
         except Exception as error:
             return self._back_off("the scheduled command cannot be proposed", error)
         return self._count_applied(scheduled)

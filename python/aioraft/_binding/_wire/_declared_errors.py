@@ -93,28 +93,67 @@ def revive(error: BaseException, declared: tuple[type[Exception], ...]) -> BaseE
 
     Classes are matched by their names without the module, which is `__main__` in some processes only.
     """
-    details = error._details if isinstance(error, RemoteError) else None
-    if details is None:
+    if not isinstance(error, RemoteError):
         return error
     known = {kind.__qualname__: kind for base in declared for kind in _with_subclasses(base)}
     known |= {kind.__qualname__: kind for kind in declared}
+    details = error._details or _details_of_group(error, known)
     kind: Any = next((known[name] for name in details["classes"] if name in known), None)
     if kind is None:
         return error
     try:
         hints = _attribute_hints(kind)
         attributes = {name: _decode_value(text, hints.get(name, Any)) for name, text in details["attributes"].items()}
-        revived: Exception = Exception.__new__(kind)  # its constructor may take other arguments than `args`
-        revived.args = tuple(
-            _decode_value(text, Any) if name is None else attributes[name] for name, text in details["args"]
-        )
+        args = tuple(_decode_value(text, Any) if name is None else attributes[name] for name, text in details["args"])
+        revived = _new_group(kind, args, error) if _is_group(kind) else _new_exception(kind, args)
         for name, value in attributes.items():
-            object.__setattr__(revived, name, value)
+            if isinstance(getattr(kind, name, None), property):  # the value was stored behind it
+                vars(revived)[name] = value
+            else:
+                object.__setattr__(revived, name, value)
     except (AttributeError, TypeError, ValueError):  # the node has another build of the class
         return error
     if error.__cause__ is not None:  # the node's frames
         object.__setattr__(revived, "__cause__", error.__cause__)
     return revived
+
+
+def _is_group(kind: type) -> bool:
+    return issubclass(kind, BaseExceptionGroup)
+
+
+def _details_of_group(error: RemoteError, known: dict[str, type[Exception]]) -> dict[str, Any]:
+    """Stand in for `describe`, which fails for a command's exception group because its members cannot be encoded.
+
+    The result names no class unless `error` stands for one of the `known` groups.
+    """
+    groups = [name for name, kind in known.items() if _is_group(kind)]
+    return {"classes": [name for name in groups if error.type.endswith(f".{name}")], "attributes": {}, "args": []}
+
+
+def _new_exception(kind: type[Exception], args: tuple[object, ...]) -> BaseException:
+    """Return an instance with these `args`, without running code of the application.
+
+    The constructor of `kind` may take other arguments, and its `__setattr__` may refuse all changes.
+    """
+    builtin_bases: list[Any] = [base for base in kind.__mro__ if base.__module__ == "builtins"]
+    for base in builtin_bases:
+        try:
+            instance: BaseException = base.__new__(kind, *args)
+        except TypeError:  # another base determines the layout in memory
+            continue
+        with contextlib.suppress(TypeError):  # this sets fields such as `errno`, if `args` has their usual form
+            base.__init__(instance, *args)
+        vars(BaseException)["args"].__set__(instance, args)
+        return instance
+    raise TypeError(f"{kind.__name__} needs its own constructor")
+
+
+def _new_group(kind: Any, args: tuple[object, ...], remote: RemoteError) -> BaseException:
+    """Return an exception group whose only member is `remote`. Its own members arrive only in the text of that."""
+    message = args[0] if len(args) > 1 and isinstance(args[0], str) else kind.__name__
+    group: BaseException = vars(BaseExceptionGroup)["__new__"](kind, message, [remote])
+    return group
 
 
 def revive_cause(error: ApplyError, declared: tuple[type[Exception], ...]) -> None:

@@ -29,6 +29,7 @@ from ..._binding._errors import (
     RaftError,
     RemoteError,
     UnreadableValueError,
+    cause_or_self,
 )
 from ..._binding._log._log import Log
 from ..._binding._log._object_request_hooks import HostResult
@@ -349,7 +350,7 @@ class RemoteBackend(Backend):
             try:
                 _, encoded = await driver.query_in_task(request, OBJECT, stale, left)
             except ApplyError as error:
-                if not isinstance(cause := error.__cause__ or error, ConfigError):
+                if not isinstance(cause := cause_or_self(error), ConfigError):
                     raise revive(cause, signature.raises) from cause.__cause__
                 await self.follow_type_id(target, type_id, cause, Deadline(seconds, began))
                 left = Deadline(seconds, began).seconds()
