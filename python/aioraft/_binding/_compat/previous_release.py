@@ -12,6 +12,7 @@ then, the sentences must not change: `test_matched_texts.py` has each with the c
 
 from __future__ import annotations
 
+import functools
 import re
 import zlib
 from collections.abc import Callable
@@ -73,8 +74,11 @@ def as_whitespace(text: str) -> bytes:
 def text_in_whitespace(document: bytes) -> str | None:
     """Return the text that `as_whitespace` has put after a JSON document, or None if it has none that can be read."""
     digits = document[len(document.rstrip(_WHITESPACE)) :]
-    if not digits:
-        return None
+    return _decode_whitespace(digits) if digits else None
+
+
+@functools.lru_cache(256)  # a client tends to get the same frames again and again
+def _decode_whitespace(digits: bytes) -> str | None:
     try:
         compressed = int(digits.translate(_TO_BASE_4), 4).to_bytes(len(digits) // 4)
         return zlib.decompress(compressed).decode()

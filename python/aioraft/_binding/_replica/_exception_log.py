@@ -15,7 +15,7 @@ from typing import Final
 from .._errors import FatalError, MemoryLimitError, NodeClosedError, ReadTimeoutError, UnreadableValueError
 from .._runtime import runtime
 from .._wire._outcomes import of_error
-from .._wire._remote_tracebacks import application_frames, encode_trailer, format_frames
+from .._wire._remote_tracebacks import Origin, application_frames, encode_trailer, format_origin, origin_of
 
 _INTERVAL_S: Final = 60.0
 """How often an exception with one class and one traceback is logged, if clients keep causing it."""
@@ -50,7 +50,7 @@ def _log_with_traceback(
     """Log an error with its traceback. That of an `sqlite3.Error` lacks its text, which may quote a parameter."""
     if isinstance(error, getattr(sys.modules.get("sqlite3"), "Error", ())):
         code = getattr(error, "sqlite_errorname", "no error code")
-        _log.error(f"{message}\n%s (%s)", *arguments, format_frames(error), code, extra=extra)
+        _log.error(f"{message}\n%s (%s)", *arguments, format_origin(origin_of(error)), code, extra=extra)
     else:
         # A tuple, because `logging` would skip an exception that is false, such as an empty collection of errors.
         _log.error(message, *arguments, exc_info=(type(error), error, error.__traceback__), extra=extra)
@@ -86,7 +86,7 @@ def raise_if_bug(error: Exception, what: str, declared: tuple[type[Exception], .
 
 
 @dataclasses.dataclass(slots=True)
-class _Origin:
+class _Repeats:
     """The exceptions with one class and one traceback."""
 
     logged_at: float
@@ -97,37 +97,40 @@ class ClientExceptionLog:
     """Logs the undeclared exceptions that a node sends to clients, at a limited rate. All its replicas share one."""
 
     def __init__(self) -> None:
-        self._origins: dict[Hashable, _Origin] = {}
+        self._origins: dict[Hashable, _Repeats] = {}
 
     def on_command_error(self, error: BaseException, index: int) -> bytes:
         """Log the exception of a client's command, and return the trailer for its answer. The driver calls this."""
-        if (suffix := self._take_turn(error)) is not None:
+        origin = origin_of(error)
+        if (suffix := self._take_turn(error, origin)) is not None:
             log_apply_error(error, index, suffix)
-        return encode_trailer(error)
+        return encode_trailer(error, origin)
 
     def encode_query_error(self, error: Exception) -> bytes:
         """Return the outcome for the exception of a client's query. A `QueryBug` is logged, and gets its frames."""
         if not isinstance(error, QueryBug):
             return of_error(error)
-        if (suffix := self._take_turn(error.error)) is not None:
+        origin = origin_of(error.error)
+        if (suffix := self._take_turn(error.error, origin)) is not None:
             message = f"%s raised for a client or worker. {_ADVICE}%s"
             _log_with_traceback(error.error, message, (error.what, "query", suffix))
-        return of_error(error.error) + encode_trailer(error.error)
+        return of_error(error.error) + encode_trailer(error.error, origin)
 
-    def _take_turn(self, error: BaseException) -> str | None:
+    def _take_turn(self, error: BaseException, origin: Origin) -> str | None:
         """Return the end of the log message for `error`, or None if one like it was logged recently."""
-        key = type(error).__qualname__, _sql_summary(error), frozenset(application_frames(error))
+        # A set, so that the depth of a recursion does not count.
+        key = origin.class_name, _sql_summary(error), frozenset(origin.frames)
         now = runtime.monotonic()
-        origin = self._origins.get(key)
-        if origin is not None and now < origin.logged_at + _INTERVAL_S:
-            origin.unlogged += 1
+        repeats = self._origins.get(key)
+        if repeats is not None and now < repeats.logged_at + _INTERVAL_S:
+            repeats.unlogged += 1
             return None
-        if origin is None and len(self._origins) >= _ORIGINS_MAX:
+        if repeats is None and len(self._origins) >= _ORIGINS_MAX:
             oldest = min(self._origins, key=lambda other: self._origins[other].logged_at)
             if now < self._origins[oldest].logged_at + _INTERVAL_S:
                 return None
             del self._origins[oldest]
-        self._origins[key] = _Origin(now)
-        if origin is None or not origin.unlogged:
+        self._origins[key] = _Repeats(now)
+        if repeats is None or not repeats.unlogged:
             return ""
-        return f" ({origin.unlogged} more like it were not logged)"
+        return f" ({repeats.unlogged} more like it were not logged)"

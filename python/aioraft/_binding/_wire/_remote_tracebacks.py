@@ -8,31 +8,33 @@ A trailer differs between nodes, and names their files. Add it only to an answer
 
 from __future__ import annotations
 
-import itertools
+import functools
 import sys
-import traceback
 from types import FrameType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from .._compat.previous_release import as_whitespace, text_in_whitespace
 
 _FRAMES_MAX: Final = 40
 """How many of an exception's innermost frames are sent."""
 
-_CHAINED_MAX: Final = 4
-"""For how many exceptions of a chain the frames are sent, beginning with the one that was raised last."""
+_CAUSES_MAX: Final = 3
+"""For how many causes of an exception the frames are sent too."""
 
 
 class RemoteTraceback(Exception):
     """The `__cause__` of an exception that was raised on a node. Its text has the frames from there."""
 
 
-class Frame(NamedTuple):
-    """One step of a traceback, without its local values."""
+Frame: TypeAlias = tuple[str, int, str]
+"""One step of a traceback: its file, line and function."""
 
-    file: str
-    line: int
-    function: str
+
+class Origin(NamedTuple):
+    """Where an exception comes from. Unlike its message, this quotes no values."""
+
+    class_name: str
+    frames: tuple[Frame, ...]
 
 
 def _is_application(frame: FrameType) -> bool:
@@ -41,37 +43,56 @@ def _is_application(frame: FrameType) -> bool:
     return package != "aioraft" and package not in sys.stdlib_module_names
 
 
-def application_frames(error: BaseException) -> list[Frame]:
+def application_frames(error: BaseException) -> tuple[Frame, ...]:
     """Return the frames of `error` from the application's first one on; none if it has not passed through its code."""
-    steps = itertools.dropwhile(lambda step: not _is_application(step[0]), traceback.walk_tb(error.__traceback__))
-    return [Frame(frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in steps]
+    step = error.__traceback__
+    while step is not None and not _is_application(step.tb_frame):
+        step = step.tb_next
+    frames: list[Frame] = []
+    while step is not None:
+        code = step.tb_frame.f_code
+        frames.append((code.co_filename, step.tb_lineno, code.co_name))
+        step = step.tb_next
+    return tuple(frames)
 
 
-def encode_trailer(error: BaseException) -> bytes:
-    """Return the trailer with the frames of `error` and of its causes. It is empty without `application_frames`."""
-    if not application_frames(error):
-        return b""
-    text = "\n\nwhich led to:\n\n".join(format_frames(link) for link in reversed(_chain_of(error)))
-    return as_whitespace(text)
+def origin_of(error: BaseException) -> Origin:
+    return Origin(type(error).__qualname__, application_frames(error)[-_FRAMES_MAX:])
 
 
-def _chain_of(error: BaseException) -> list[BaseException]:
-    """Return `error`, followed by the exceptions that Python would show above it."""
-    chain = [error]
-    while len(chain) < _CHAINED_MAX:
-        last = chain[-1]
-        earlier = last.__cause__ if last.__suppress_context__ else last.__context__
+def encode_trailer(error: BaseException, origin: Origin | None = None) -> bytes:
+    """Return the trailer with the frames of `error` and of its causes. It is empty without `application_frames`.
+
+    A caller that has the `origin` of `error` can pass it.
+    """
+    origin = origin or origin_of(error)
+    return _encode_origins(origin, *map(origin_of, _causes_of(error))) if origin.frames else b""
+
+
+@functools.lru_cache(256)
+def _encode_origins(*chain: Origin) -> bytes:
+    """Return the trailer for an exception and its causes. Every replica needs one for each such exception of a client's
+    command, and compressing it costs more than all the rest of that command.
+    """
+    return as_whitespace("\n\nwhich led to:\n\n".join(map(format_origin, reversed(chain))))
+
+
+def _causes_of(error: BaseException) -> list[BaseException]:
+    """Return the exceptions that Python would show above `error`, beginning with the nearest."""
+    causes: list[BaseException] = []
+    while len(causes) < _CAUSES_MAX:
+        earlier = error.__cause__ if error.__suppress_context__ else error.__context__
         if earlier is None:
             break
-        chain.append(earlier)
-    return chain
+        causes.append(earlier)
+        error = earlier
+    return causes
 
 
-def format_frames(error: BaseException) -> str:
-    """Return the frames and the class of one exception. Its message is left out, because that may quote any value."""
-    frames = application_frames(error)[-_FRAMES_MAX:]
-    lines = [f'  File "{frame.file}", line {frame.line}, in {frame.function}' for frame in frames]
-    return "\n".join(["Traceback on the node (most recent call last):", *lines, type(error).__qualname__])
+def format_origin(origin: Origin) -> str:
+    """Return a traceback without the exception's message."""
+    lines = [f'  File "{file}", line {line}, in {function}' for file, line, function in origin.frames]
+    return "\n".join(["Traceback on the node (most recent call last):", *lines, origin.class_name])
 
 
 def decode_trailer(encoded_error: bytes) -> RemoteTraceback | None:

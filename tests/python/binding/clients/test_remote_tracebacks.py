@@ -56,6 +56,17 @@ async def raised_by(call):
     return raised.value
 
 
+async def test_exceptions_from_one_place_share_a_trailer_unless_their_causes_differ():
+    def trailer_for(cause):
+        try:
+            raise ValueError(object()) from cause
+        except ValueError as error:
+            return encode_trailer(error)
+
+    assert trailer_for(KeyError(1)) is trailer_for(KeyError(2))
+    assert "IndexError" in str(decode_trailer(b"[]" + trailer_for(IndexError())))
+
+
 async def quote_in_transaction(client, shop):
     async def function(t):
         return await t.on(shop).quote("nut")
