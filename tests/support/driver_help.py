@@ -53,6 +53,8 @@ class ScriptedBatch(Scripted):
 class Snapshotting(Scripted):
     """Takes its snapshots from `make`, and records the data passed to `restore` (chunks as a list)."""
 
+    aioraft_snapshot_copies_state = True
+
     def __init__(self, make: Callable[[], Any] | None = None) -> None:
         super().__init__()
         self.make = make

@@ -38,6 +38,8 @@ pytestmark = pytest.mark.asyncio
 class Stock(Adder):
     """Its snapshots block until `let_go` is set."""
 
+    aioraft_snapshot_copies_state = True
+
     def __init__(self) -> None:
         super().__init__()
         self.let_go = threading.Event()
