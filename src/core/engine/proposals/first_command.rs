@@ -61,6 +61,8 @@ pub enum FirstCommandObstacle {
     Lacking(Vec<NodeId>),
     /// These members have another one than this node.
     Differing(Vec<NodeId>, MachineMismatch),
+    /// No cluster may begin to use this build's state machine, for this reason (rule E31).
+    Refused(String),
     /// This node is not connected to enough members to tell.
     TooFewConnected,
 }
@@ -72,6 +74,7 @@ impl fmt::Display for FirstCommandObstacle {
             Self::Lacking(members) => (members, "none"),
             Self::Differing(members, MachineMismatch::Kind) => (members, "another kind of state machine"),
             Self::Differing(members, MachineMismatch::Schema) => (members, "another schema[1]"),
+            Self::Refused(reason) => return write!(out, "for a corrected build, because {reason}"),
             Self::TooFewConnected => return write!(out, "until this node is connected to a majority and has a leader"),
         };
         let names = members.iter().map(|id| format!("node {id}")).collect::<Vec<_>>().join(" and ");
@@ -94,6 +97,8 @@ pub(in crate::engine) struct FirstCommand {
     peers: BTreeMap<NodeId, StatedMachine>,
     /// The newest version that this node's build knows.
     known_version: Version,
+    /// See [`FirstCommandObstacle::Refused`].
+    refusal: Option<String>,
     /// The term in which this node, as the leader, has appended the introduction.
     introduced_in_term: u64,
     /// Whether the cluster has a state machine, which is unused as far as this node knows.
@@ -140,6 +145,11 @@ impl Engine {
             ..FirstCommand::default()
         };
         self.review_machine_stages();
+    }
+
+    /// Holds the first command for ever if there is a `reason`. Call this after [`Self::set_machine_stage`].
+    pub fn set_machine_refusal(&mut self, reason: Option<String>) {
+        self.first_command.refusal = reason;
     }
 
     /// The stage of this node's state machine.
@@ -244,6 +254,9 @@ impl Engine {
         let state = &self.first_command;
         if !state.is_awaited || state.own == MachineStage::Undecided {
             return None;
+        }
+        if let Some(reason) = &state.refusal {
+            return Some(FirstCommandObstacle::Refused(reason.clone()));
         }
         let mut lacking = Vec::new();
         let mut differing = BTreeMap::new();

@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 import aioraft
+from aioraft._binding._wire._entries import UPGRADE
+from aioraft._binding._wire._version_reports import encode_upgrade
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing._world._faults import network_partition
 from tests.support.counting_services import SERVICES, WITHOUT_MACHINE, InMemory, Service
@@ -132,8 +134,28 @@ def test_the_first_upgrade_waits_for_the_same_first_schema():
         programs = await deploy_each(machines, odd, SECOND, SECOND)
         with pytest.raises(aioraft.ProposalTimeoutError, match=r"node 1, whose build has another schema\[1\]"):
             await programs[1](lambda worker: worker.upgrade_to(2))
+        # A caller may have checked the members just before node 1 connected.
+        with pytest.raises(aioraft.ProposalTimeoutError, match="node 1"):
+            await machines[1].call(lambda node: node._log.running_driver().propose(encode_upgrade(2), 3, UPGRADE))
         await deploy(machines[0], SECOND)
         assert await programs[1](propose) == 2
+
+    play(3, script)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", [1, 2])
+def test_the_first_command_waits_while_the_schema_has_an_index_that_would_read_the_clock(version):
+    index = "CREATE INDEX by_day ON note (date(text))"
+    unsafe = notes(f"{TABLE}; {index}") if version == 1 else notes(TABLE, index)
+
+    async def script(machines):
+        await start(machines, BARE)
+        programs = await deploy_each(machines, unsafe, unsafe, unsafe)
+        with pytest.raises(aioraft.ProposalTimeoutError, match="the index by_day"):
+            await programs[0](propose)
+        programs = await deploy_each(machines, CORRECTED, CORRECTED, CORRECTED)
+        assert await programs[0](propose) == 1
 
     play(3, script)
 
