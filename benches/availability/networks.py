@@ -77,7 +77,7 @@ async def failover_s(cluster: Cluster[int], leader: int) -> float:
 async def measure(round_trip_ms: float, config: aioraft.Config) -> dict[str, str]:
     """Return one row of the table."""
     with tempfile.TemporaryDirectory(dir=pathlib.Path.cwd()) as folder:
-        async with Cluster(3, Counter, data_dir=folder, config=config) as cluster:
+        async with Cluster(3, Counter, data_dir=folder, config=config, check_replicas=False) as cluster:
             leader = await cluster.leader()
             follower = next(node for node in cluster.nodes if node is not leader)
             cluster.delay(round_trip_ms / 2000)

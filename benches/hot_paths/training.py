@@ -34,7 +34,10 @@ async def repeat(call: Call, until: float) -> None:
 
 
 async def main(folder: str) -> None:
-    async with Cluster(3, make_state, config=aioraft.Config(), data_dir=folder) as cluster, cluster.connect() as client:
+    async with (
+        Cluster(3, make_state, config=aioraft.Config(), data_dir=folder, check_replicas=False) as cluster,
+        cluster.connect() as client,
+    ):
         groups, *_ = [node.groups("training", make_state) for node in cluster.nodes]
         callers = [*cluster.nodes, client, *[await groups.open(name) for name in "ab"]]
         for caller, in_flight in itertools.product(callers, (1, 64)):

@@ -105,7 +105,7 @@ def has_moved(groups: aioraft.Groups[SnapshottingCounter], name: str) -> bool:
 async def repair(folder: str, count: int) -> float:
     """Return the seconds until `count` groups have three replicas again after the loss of one of four nodes."""
     config = aioraft.Config(absence_timeout=1)
-    async with Cluster(4, SnapshottingCounter, config=config, data_dir=folder) as cluster:
+    async with Cluster(4, SnapshottingCounter, config=config, data_dir=folder, check_replicas=False) as cluster:
         await cluster.leader()
         groups = [node.groups("counted", SnapshottingCounter, replicas=3) for node in cluster.nodes]
         names = list(map(str, range(count)))
@@ -126,7 +126,9 @@ async def main(options: argparse.Namespace) -> None:
     with tempfile.TemporaryDirectory(dir=options.dir) as folder:
         repaired_s = await repair(folder, min(1000, options.groups))
     with tempfile.TemporaryDirectory(dir=options.dir) as folder:
-        async with Cluster(3, SnapshottingCounter, config=aioraft.Config(), data_dir=folder) as cluster:
+        async with Cluster(
+            3, SnapshottingCounter, config=aioraft.Config(), data_dir=folder, check_replicas=False
+        ) as cluster:
             await cluster.leader()
             idle_before, memory_before = await idle_percent(5), resident_kib()
             groups = [node.groups("counted", SnapshottingCounter) for node in cluster.nodes]

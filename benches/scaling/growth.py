@@ -186,7 +186,7 @@ async def on_one_node(subject: Subject, folder: str, count: int) -> Figures:
     def make() -> Objects:
         return Objects({"keys": Dict[str](), "items": List[str](), "jobs": Queue[str]()})
 
-    async with Cluster(1, make, data_dir=folder) as cluster:
+    async with Cluster(1, make, data_dir=folder, check_replicas=False) as cluster:
         gc.freeze()  # collecting among the imported modules would count as a stall
         return await subject(cluster, count)
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 import socket
+import threading
 import time
 
 from aioraft._binding._runtime import runtime
@@ -17,7 +18,7 @@ SEED, LIMIT_S = 1, 300
 def run_in_virtual_time(test: object, arguments: dict[str, object]) -> None:
     __tracebackhide__ = True
     scheduler, ports = Scheduler(SEED, record=False), itertools.count(1024)
-    loop, open_socket = scheduler.director, socket.socket.__init__
+    loop, open_socket, real_start = scheduler.director, socket.socket.__init__, threading.Thread.start
 
     def listening(node):
         host, _, port = node._listen.rpartition(":")
@@ -33,6 +34,9 @@ def run_in_virtual_time(test: object, arguments: dict[str, object]) -> None:
             scheduler.run_machines(until_ns)
         scheduler.enter(loop)
 
+    def allowing_checks(refuse):  # those of a closed `Cluster`, whose caller waits for their thread
+        return lambda thread: real_start(thread) if thread.name == "aioraft checks" else refuse(thread)
+
     async def limited():
         async with asyncio.timeout(LIMIT_S), contextlib.AsyncExitStack() as stack:
             for fixture in arguments.values():  # its own teardown would come after the simulation
@@ -47,6 +51,7 @@ def run_in_virtual_time(test: object, arguments: dict[str, object]) -> None:
             simulated(RunContext(scheduler, "", 1, {}, ()), SEED),
             on_this_thread(socket.socket, "__init__", open_socket),
             on_this_thread(time, "sleep", block),
+            on_this_thread(threading.Thread, "start", allowing_checks(threading.Thread.start)),
         ):
             runtime.given_socket = listening
             pass_log_records()

@@ -589,10 +589,9 @@ class UsageWarning(UserWarning):
 
 
 class DivergenceWarning(RuntimeWarning):
-    """When a test cluster shut down, replicas that had applied the same entries differed in their `state_digest`,
-    or in a field of a `Replicated` object.
+    """No longer issued: a test cluster raises AssertionError if its replicas have diverged.
 
-    Make it an error in your tests, with `filterwarnings = error::aioraft.DivergenceWarning` in `pytest.ini`.
+    The class remains, so that a `filterwarnings` setting that names it stays valid.
     """
 
 

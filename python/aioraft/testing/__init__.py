@@ -7,29 +7,29 @@ The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` create th
 |---|---|
 | `_cluster` | defines `Cluster` |
 | `_divergence_check` | compares the replicas of a `Cluster` when it closes |
-| `_cluster_checks` | looks for likely bugs at the teardown of `raft_cluster` |
-| `_findings` | describes likely bugs and skipped checks, for pytest's summary |
-| `_summary` | lists those in the summary |
+| `_cluster_checks` | looks for further bugs once a `Cluster` has closed |
+| `_experiments` | defines equal states, and checks restores, for all fixtures |
+| `_findings` | describes proven bugs, likely ones and skipped checks |
+| `_summary` | lists the latter two in pytest's summary |
 | `_time` | advances cluster time |
 | `_time_listeners` | waits for the timers and queue consumers that this makes due |
 | `_state_factory` | creates the state machine of each node |
 | `_simulation` | defines `Simulation` |
 | `_program` | gives the simulator its commands and replicas |
 | `_simulation_findings` | collects a simulation's findings, and runs the checks that wait for the teardown |
-| `_second_process` | runs a simulation's test again, with other string hashes |
+| `_second_process` | replays a simulation's logs with other string hashes |
 | `_replicas` | checks that simulated replicas agree |
 | `_durable_replicas` | restarts simulated replicas from their files |
 | `_simulated_folders` | simulates what a crash leaves of those files |
-| `_snapshot_round_trip` | checks that `restore` reproduces a snapshot's state |
-| `_saved_state` | compares replicas whose snapshots may differ harmlessly |
-| `_query_check` | checks that queries change nothing, and agree after a restore |
+| `_replayer` | applies a simulated log to a further state machine |
+| `_query_check` | checks that queries change nothing |
 | `_undeclared_errors` | reports the exceptions that no `raises=` declares |
 | `_host_reads` | intercepts what `apply` reads from its host |
 | `_host_variation` | replays a log as on another host |
 | `_patches` | notices that a test's mocks have ended before the teardown |
 | `_offline` | keeps the teardown's checks off the network |
 | `_application_code` | finds the application's lines in a stack |
-| `_state_text` | formats results and states, to compare them and to show differences |
+| `_state_text` | shows where the bytes of two states differ |
 | `_clocks` | gives each simulated node its own clock |
 | `_set_order` | reorders sets, as they would differ between hosts |
 | `_builtin_patches` | redirects functions such as `time.time` and `datetime.now` |

@@ -6,6 +6,7 @@ import contextlib
 import datetime
 import functools
 import gc
+import random
 import sys
 import threading
 import time
@@ -48,17 +49,19 @@ class Readable(Protocol):
 class Clock:
     """The clock of one node. It follows simulated time at its own speed, and advances at each reading."""
 
-    __slots__ = ("_base_ns", "_ns", "_speed")
+    __slots__ = ("_base_ns", "_ns", "_speed", "was_read")
 
     def __init__(self, seconds: float, speed: int = 1) -> None:
         self._base_ns = self._ns = int(seconds * 1e9)
         self._speed = speed
+        self.was_read = False
 
     def set(self, now: int) -> None:
         """Advance to this simulated time, in nanoseconds."""
         self._ns = max(self._ns, self._base_ns + self._speed * now)
 
     def read_ns(self, *, is_wall: bool) -> int:
+        self.was_read = True
         self._ns += TICK_NS
         return self._ns
 
@@ -116,6 +119,10 @@ class Clocks:
                 yield stack
         finally:
             self.current = None
+
+    def move_to_this_thread(self) -> None:
+        """Let the calling thread read `current`, in place of the one that has created this object."""
+        self._thread = threading.get_ident()
 
     @contextlib.contextmanager
     def at(self, clock: Clock) -> Generator[None, None, None]:
@@ -208,6 +215,17 @@ def _separate_uuid_state() -> Generator[None, None, None]:
             if hasattr(uuid, name):
                 stack.enter_context(mock.patch.object(uuid, name, value))
         yield
+
+
+@contextlib.contextmanager
+def seeded_random(seed: int) -> Generator[None, None, None]:
+    """Seed the module `random` for the duration of the block."""
+    state = random.getstate()
+    random.seed(seed)
+    try:
+        yield
+    finally:
+        random.setstate(state)
 
 
 def held_datetime_methods() -> list[BuiltinFunctionType]:

@@ -20,14 +20,15 @@ from .._binding._cluster._groups._state_factory import machine_of
 from .._binding._cluster._node import Node
 from .._binding._config import Config, Duration, as_seconds
 from .._binding._coordination._shards import names_of, parse_shard
-from .._binding._errors import DivergenceWarning, FatalError, LockLostError, NodeClosedError, RaftError
+from .._binding._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._binding._paths import expand_path
 from .._binding._state_machine import StateMachine
-from .._binding._usage_warnings import warn_of_usage
 from .._core import Faults
 from ..coordination import Present
-from ._cluster_checks._checks import ClusterChecks, view_of
+from ._cluster_checks._checks import ClusterChecks
+from ._cluster_checks._replica_comparison import describe_attributes
 from ._divergence_check import find_divergence, replicas_by_log, wait_for_followers
+from ._findings import Finding, describe_proofs
 from ._replicas import describe_difference
 from ._state_factory import GivenGroups, GivenObjects, state_factory
 from ._time import ClusterTime
@@ -74,8 +75,10 @@ class Cluster(Generic[R]):
 
     Network faults drop packets silently: connections stay up. `heal` clears all network faults.
 
-    Leaving the `async with` block issues a `DivergenceWarning` if the nodes' state machines differ in their
-    `state_digest`, or their `Replicated` objects in a field. The fixture `raft_cluster` checks more.
+    Leaving the `async with` block raises AssertionError if the replicas have diverged, if a command depends on a local
+    clock, or if a restore loses a part of the state. To find that out, the cluster calls `factory` a few more times
+    after it has closed, and repeats the first commands on the new instances. The fixture `raft_cluster` does that at
+    its teardown. `check_replicas=False` turns all these checks off, for a test that makes replicas diverge on purpose.
     """
 
     def __init__(
@@ -88,6 +91,7 @@ class Cluster(Generic[R]):
         config: Config | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         seed: int | None = None,
+        check_replicas: bool = True,
     ) -> None:
         """Nothing is opened before `async with`."""
         if n < 1:
@@ -109,7 +113,8 @@ class Cluster(Generic[R]):
         self._nodes: dict[int, Node[R]] = {}
         self._open = False
         self._loop: asyncio.AbstractEventLoop | None = None
-        self.__checks: ClusterChecks | None = None
+        self.__checks = ClusterChecks(self.__make_state) if check_replicas else None
+        self.__are_findings_deferred = False
         self.__diverged_logs: dict[str, str] = {}
 
     # Start and end
@@ -193,15 +198,21 @@ class Cluster(Generic[R]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        __tracebackhide__ = True
         try:
-            if kind is None:
-                compares_all = self.__checks is not None
-                await wait_for_followers(self._running_nodes(), self._are_in_touch, compares_all=compares_all)
+            if kind is None and self.__checks is not None:
+                await wait_for_followers(self._running_nodes(), self._are_in_touch)
                 self._compare_copies()
-                self.__warn_of_divergence()
+                self.__diverged_logs = find_divergence(self._running_nodes(), self.__checks.view)
+                if self.__diverged_logs:
+                    raise AssertionError(describe_proofs(self.__diverged_logs.values()))
         finally:
             with contextlib.suppress(*() if kind is None else [LockLostError]):  # the body's exception takes precedence
                 await self.aclose()
+        if kind is None and not self.__are_findings_deferred:
+            proofs = [finding.text for finding in self.__findings() if finding.is_proven]
+            if proofs:
+                raise AssertionError(describe_proofs(proofs))
 
     def _running_nodes(self) -> list[Node[R]]:
         started = [node for node in self._nodes.values() if node._running is not None]
@@ -209,6 +220,8 @@ class Cluster(Generic[R]):
 
     def _compare_copies(self) -> None:
         """Raise AssertionError if running nodes that have applied the same entries differ by `comparable_state`."""
+        if self.__checks is None:
+            return
         first_at: dict[int, Node[R]] = {}
         for node in self._running_nodes():
             if node._copy("a comparison").is_partly_applied:
@@ -216,21 +229,17 @@ class Cluster(Generic[R]):
             driver = node._core
             first = first_at.setdefault(driver.applied, node)
             if first is not node and (difference := describe_difference(first.state_machine, node.state_machine)):
-                raise AssertionError(
-                    f"node {first.id} and node {node.id} differ at entry {driver.applied}: {difference}"
-                )
+                views = [self.__checks.view(one._copy("a comparison")) for one in (first, node)]
+                summary = f"node {first.id} and node {node.id} differ at entry {driver.applied}: {difference}"
+                raise AssertionError(describe_proofs([summary, *describe_attributes(*views)]))
 
-    def __warn_of_divergence(self) -> None:
-        """Warn of each log whose replicas have diverged. Raises the warning if a filter makes it an error."""
-        view = view_of if self.__checks is None else self.__checks.view
-        self.__diverged_logs = find_divergence(self._running_nodes(), view)
-        for text in self.__diverged_logs.values():
-            warn_of_usage(text, DivergenceWarning)
+    def _aioraft_defer_findings(self) -> Callable[[], list[Finding]]:
+        """Leave the checks that follow the close to the caller, and return the function that runs them."""
+        self.__are_findings_deferred = True
+        return self.__findings
 
-    def _aioraft_begin_checks(self) -> ClusterChecks:
-        """Turn on the checks of the fixture `raft_cluster`, before the cluster opens."""
-        self.__checks = ClusterChecks(self.__make_state)
-        return self.__checks
+    def __findings(self) -> list[Finding]:
+        return [] if self.__checks is None else self.__checks.findings()
 
     def __make_state(self, kind: str | None) -> StateMachine[Any]:
         """Return a new state for a group of this kind, or for the main log."""

@@ -20,7 +20,7 @@ from .._binding._state_machine import _overrides
 from ..objects._replica._checks._digests import ObjectDigests
 from ..objects._replica._objects import Objects
 from ._cluster_checks._replica_comparison import ReplicaView, describe_attributes
-from ._cluster_checks._states import classes_of, custom_objects, object_label
+from ._experiments._states import classes_of, custom_objects, object_label
 
 _CATCH_UP_S: Final = 1.0
 _SHORT_CATCH_UP_S: Final = 0.2
@@ -38,29 +38,25 @@ def replicas_by_log(nodes: Iterable[Node[Any]]) -> dict[str, list[Replica]]:
     return logs
 
 
-async def wait_for_followers(
-    nodes: Sequence[Node[Any]], are_connected: Callable[[int, int], bool], *, compares_all: bool
-) -> None:
+async def wait_for_followers(nodes: Sequence[Node[Any]], are_connected: Callable[[int, int], bool]) -> None:
     """Briefly wait for lagging replicas, so that they can be compared.
 
     A test often ends with a proposal, and only replicas that have applied the same entries can be compared.
-    `compares_all` says that even state machines without `state_digest` and `comparable_state` will be compared.
     """
     with contextlib.suppress(TimeoutError, RaftError):
         async with asyncio.timeout(_CATCH_UP_S):
             for replicas in replicas_by_log(nodes).values():
                 if any(_has(replica, "state_digest") or _has(replica, "comparable_state") for replica in replicas):
                     await _catch_up(replicas, are_connected)
-    compared_parts = classes_of if compares_all else custom_objects
     with contextlib.suppress(TimeoutError, RaftError):
         async with asyncio.timeout(_SHORT_CATCH_UP_S):
             for replicas in replicas_by_log(nodes).values():
-                if any(compared_parts(replica.machine) for replica in replicas):
+                if any(classes_of(replica.machine) for replica in replicas):
                     await _catch_up(replicas, are_connected)
 
 
 def find_divergence(nodes: Sequence[Node[Any]], view: Callable[[Replica], ReplicaView]) -> dict[str, str]:
-    """Return the text of a warning for each log whose replicas differ at the same index, by the log's name."""
+    """Return a message for each log whose replicas differ at the same index, by the log's name."""
     found: dict[str, str] = {}
     for log, replicas in replicas_by_log(nodes).items():
         if text := _describe_digests(replicas, view) or _describe_objects(replicas, view):

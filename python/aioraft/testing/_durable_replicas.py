@@ -13,18 +13,17 @@ from typing import Any, Final, TypeVar
 
 from .._binding._state_machine import StateMachine, has_make_durable, read_durable_applied
 from .._core import Entry
+from ._experiments._saved_state import byte_differences
+from ._experiments._states import can_be_compared
+from ._findings import Disagreement
+from ._replayer import Replayer
 from ._replicas import (
     BOOTSTRAP_POSITION,
     AgreementChecker,
-    Disagreement,
     SimulatedReplica,
-    can_be_compared,
-    state_bytes,
     upgrade_to_known_version,
 )
 from ._simulated_folders import SimulatedFolder
-from ._snapshot_round_trip import Replayer
-from ._state_text import format_difference
 
 R = TypeVar("R")
 
@@ -137,11 +136,11 @@ class Disks(contextlib.ExitStack):
             self._reference = Replayer(reference, self._checker.log, "a replica that replayed the log")
         self._reference.advance_to(count)
         entry = self._entry_before(count)
-        found = state_bytes(machine, entry)
-        expected = state_bytes(self._reference.machine, entry)
-        if found == expected:
-            return None
-        return f"  {format_difference(found, expected)}, and not\n  {format_difference(expected, found)}."
+        found = self._checker.state_of(machine, entry)
+        expected = self._checker.state_of(self._reference.machine, entry)
+        for difference in byte_differences(found, expected).values():
+            return f"  {difference.one}, and not\n  {difference.other}."
+        return None
 
     def _entry_before(self, count: int) -> Entry | None:
         return self._checker.log[count - 1].entry if count else None

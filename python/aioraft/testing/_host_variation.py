@@ -11,17 +11,18 @@ import re
 import socket
 import tempfile
 import time
-from collections.abc import Callable, Iterable
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Final
 from unittest import mock
 
-from .._binding._state_machine import LOCAL_ERRORS, StateMachine
+from .._binding._state_machine import LOCAL_ERRORS
 from ._application_code import Line
+from ._experiments._instances import InstanceFactory
+from ._experiments._values import find_difference
 from ._findings import Finding
 from ._host_reads import HostReads, Kind, Source, Variation
-from ._replicas import Record, parts_of, state_bytes, upgrade_to_known_version
-from ._snapshot_round_trip import Replayer
-from ._state_text import format_difference, format_result
+from ._replayer import Replayer
+from ._replicas import Record, differences_between, freeze_result, parts_of, saved_state, upgrade_to_known_version
 from ._undeclared_errors import is_declared
 
 _REPLAYS_S: Final = 3.0
@@ -59,7 +60,7 @@ class HostVariation:
     def __str__(self) -> str:
         return ", ".join(f"{source} at {line}" for source, line in self._sources.items())
 
-    def check(self, factory: Callable[[], StateMachine[Any]]) -> list[Finding]:
+    def check(self, factory: InstanceFactory) -> list[Finding]:
         """Return a finding for each line that reads a source which changes an outcome or the state.
 
         Raises TimeoutError or what the application raises, if a replay without any variation fails.
@@ -76,7 +77,7 @@ class HostVariation:
         return list(findings.values())
 
     def _vary(
-        self, factory: Callable[[], StateMachine[Any]], source: Source, line: Line, scratch: str, deadline: float
+        self, factory: InstanceFactory, source: Source, line: Line, scratch: str, deadline: float
     ) -> Finding | None:
         for value in _other_values(source, scratch):
             try:
@@ -91,11 +92,9 @@ class HostVariation:
                 )
         return None
 
-    def _replay(
-        self, factory: Callable[[], StateMachine[Any]], variation: Variation | None, deadline: float
-    ) -> str | None:
+    def _replay(self, factory: InstanceFactory, variation: Variation | None, deadline: float) -> str | None:
         """Apply the log to a new replica, and describe its first difference from the simulated cluster."""
-        replayer = Replayer(upgrade_to_known_version(factory()), self._log, "the other host")
+        replayer = Replayer(upgrade_to_known_version(factory.new().machine), self._log, "the other host")
         reads = HostReads([Replayer.outcome.__code__], discards_writes=True)
         reads.variation = variation
         # A debug switch that the variation turns on must not stop the test run at a `breakpoint()`.
@@ -103,7 +102,7 @@ class HostVariation:
             for record in self._log:
                 if time.monotonic() > deadline:
                     raise TimeoutError(f"a replay takes more than {_REPLAYS_S:g} s")
-                difference, error = _apply(replayer, record)
+                difference, error = _apply(factory, replayer, record)
                 if difference is not None:
                     is_invented = variation is not None and variation.source.kind is Kind.VARIABLE
                     if is_invented and error is not None and not is_declared(replayer.machine, record.entry, error):
@@ -112,19 +111,21 @@ class HostVariation:
         return None
 
 
-def _apply(replayer: Replayer, record: Record) -> tuple[str | None, BaseException | None]:
+def _apply(factory: InstanceFactory, replayer: Replayer, record: Record) -> tuple[str | None, BaseException | None]:
     """Apply an entry. Return how the outcome or the state differs from its record, and what `apply` has raised."""
     entry = f"the entry at index {record.entry.index}"
     try:
         value, error = replayer.outcome(record.entry)
     except LOCAL_ERRORS as fault:
         return f"{entry} stops the node with {fault!r}.", fault
-    if (outcome := format_result(value, error)) != record.outcome:
-        return f"the outcome of {entry} is\n  {outcome}, and not\n  {record.outcome}.", error
-    if record.state is not None and (state := state_bytes(replayer.machine, record.entry)) != record.state:
-        found = format_difference(state, record.state)
-        expected = format_difference(record.state, state)
-        return f"the state after {entry} is\n  {found}, and not\n  {expected}.", None
+    places = "there", "in the simulation"
+    if difference := find_difference(f"the result of {entry}", freeze_result(value, error), record.outcome):
+        return f"{difference.describe(*places)}.", error
+    if record.state is not None:
+        with factory.at_fixed_time():
+            state = saved_state(replayer.machine, record.entry)
+        for difference in differences_between(factory, state, record.state).values():
+            return f"after {entry}, {difference.describe(*places)}.", None
     return None, None
 
 

@@ -61,6 +61,23 @@ class Patches:
         return f"the test has patched {self._replaced}, but not from its start to the fixture's teardown"
 
 
+def describe_bindings(classes: Iterable[type]) -> dict[str, set[str]]:
+    """Return what each name that the classes refer to stands for, in a form that another process can compare.
+
+    A mock has another type or name than the real thing. Of data, only the values that may be switches are included.
+    """
+    described: dict[str, set[str]] = collections.defaultdict(set)
+    with contextlib.suppress(Exception):
+        for binding in _Search(classes).bindings():
+            value = binding.read()
+            if type(value) in (bool, str):
+                text = repr(value)
+            else:
+                text = value.__qualname__ if type(value) is FunctionType else type(value).__qualname__
+            described[binding.name].add(text)
+    return dict(described)
+
+
 @functools.lru_cache(maxsize=4096)
 def _names_in(code: CodeType) -> dict[str, set[str]]:
     """Return the names and strings in a function and in its inner ones, by the instruction that uses them."""

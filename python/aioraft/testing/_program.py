@@ -8,6 +8,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final, Generic, TypeVar
 
 from .._binding._state_machine import (
+    LOCAL_ERRORS,
     StateMachine,
     already_claimed_error,
     check_state_machine,
@@ -17,22 +18,27 @@ from .._binding._state_machine import (
     is_durable,
 )
 from .._binding._usage_warnings import warn_of_usage
+from .._core import Entry
 from ..objects._replica._objects import Objects
-from ._clocks import Clock, Clocks
+from ._clocks import Clock, Clocks, seeded_random
 from ._durable_replicas import Disks, DurableReplica
-from ._findings import Finding
+from ._experiments._calls import Question
+from ._experiments._instances import InstanceFactory, SnapshotFailure
+from ._experiments._isolation import CheckSkipped
+from ._experiments._restore_check import RESTORE_CHECK, RestoreCheck, Trial
+from ._experiments._shared_state import SharedStateCheck
+from ._experiments._states import own_machine
+from ._findings import Disagreement, Finding
 from ._host_reads import HostReads
 from ._query_check import QueryCheck
 from ._replicas import (
     AgreementChecker,
     SimulatedReplica,
     as_command,
-    own_machine,
     parts_of,
     upgrade_to_known_version,
 )
 from ._simulation_findings import SimulationFindings
-from ._snapshot_round_trip import check_snapshots
 
 R = TypeVar("R")
 
@@ -49,6 +55,15 @@ deadline that `apply` has computed from an entry."""
 CLOCK_SPEEDS: Final = (1, 60, 3600)
 """The speeds of the nodes' clocks. They differ so much that the nodes disagree on whether a second or a day is over."""
 
+_TRIAL_POSITIONS_MAX: Final = (8, 32, 100, 200, 400, 1 << 32)
+"""One snapshot is tried within each of these numbers of entries. Most come early, since each trial replays the log."""
+
+_LAGS_MAX: Final = (8, 32, 1 << 32)
+"""How far a node lags that receives a snapshot. A short lag best shows a `restore` that keeps removed data."""
+
+_ENTRIES_AFTER_RESTORE: Final = 32
+_COMPARED_QUERIES: Final = 24
+
 _APPLY_CALLERS: Final = SimulatedReplica[Any].apply.__code__, SimulatedReplica[Any].apply_batch.__code__
 
 
@@ -63,7 +78,6 @@ class Program(Generic[R]):
         findings: SimulationFindings,
     ) -> None:
         self.seed = seed
-        self.checker = AgreementChecker(findings.command_errors)
         self.host_reads = HostReads(_APPLY_CALLERS)
         self._findings = findings
         self.snapshots = 0
@@ -78,14 +92,17 @@ class Program(Generic[R]):
         self._rng = random.Random(seed)
         self._command_rng = random.Random(self._rng.getrandbits(64))
         self._client_clock = Clock(START_TIME_S)
+        self.sample = factory()
+        check_state_machine(self.sample)
+        self.instances = InstanceFactory(self._make_machine, self.sample, self._clocks, START_TIME_S)
+        self.checker = AgreementChecker(findings.command_errors, self.instances)
 
     @contextlib.contextmanager
     def simulated_environment(self) -> Generator[None, None, None]:
         """Replace the clocks, and seed `random`, so that a failure can be repeated. Record what `apply` reads from the
         host.
         """
-        with self._clocks.at(self._client_clock):
-            machine = self._factory()
+        machine = self.sample
         self._objects = machine if isinstance(machine, Objects) else None
         self._findings.begin_cluster(machine)
         with contextlib.ExitStack() as stack:
@@ -150,33 +167,51 @@ class Program(Generic[R]):
             CLOCK_SPEEDS[node % len(CLOCK_SPEEDS)],
         )
 
-    def check_snapshots(self) -> None:
+    def check_log(self, query: Callable[[random.Random], bytes] | None) -> None:
+        """Once the cluster has ended, try queries and snapshots on further instances. Raises `Disagreement`."""
         with self._clocks.at(self._make_clock(0, REPLAY_SHIFTS_S[0])):
             if self._disks is not None:
                 self._disks.compare_at_end(self._replicas.values())
-            self.snapshots = check_snapshots(
-                self._make_machine, self.checker.log, self._rng, self._findings.add_unequal
-            )
+            if not self.checker.log:
+                return
+            try:
+                self._check_restores([] if query is None else self._check_queries(query))
+            except CheckSkipped as skipped:
+                self._findings.add("restores", Finding(f"The snapshots were not checked: {skipped}.", is_note=True))
+            except SnapshotFailure as failure:
+                if not isinstance(failure.__cause__, LOCAL_ERRORS):
+                    raise Disagreement(RESTORE_CHECK, None, f"{failure}.", failure.__cause__) from None
 
-    def check_queries(self, query: Callable[[random.Random], bytes]) -> None:
+    def _check_queries(self, query: Callable[[random.Random], bytes]) -> list[Question]:
+        """Check that queries change nothing, and return some of them."""
         if self._findings.is_durable and self._disks is None:  # a further instance might share the database
             note = "The queries were not checked, because the state machine has durable_applied() and no folder=True."
             self._findings.add("queries", Finding(note, is_note=True))
+            return []
+        check = QueryCheck(query, self.seed, self.instances, self.checker.log, self._findings)
+        check.run()
+        return check.draw(_COMPARED_QUERIES)
+
+    def _check_restores(self, questions: list[Question]) -> None:
+        if not self.has_snapshot:
             return
-        with self._clocks.at(self._make_clock(0)):
-            QueryCheck(query, self.seed, self._clocks, self._findings).run(self._make_machine, self.checker.log)
+        entries = [record.entry for record in self.checker.log]
+        if questions and not self._findings.is_durable:
+            sharing = SharedStateCheck(self.instances, entries[:_ENTRIES_AFTER_RESTORE], questions)
+            self.instances.replayed(entries[:_ENTRIES_AFTER_RESTORE])
+            if text := sharing.finish():
+                self._findings.add("shared state", Finding(text))
+                return
+        trials = [self._trial(entries, position_max) for position_max in _TRIAL_POSITIONS_MAX]
+        for finding in RestoreCheck(self.instances, entries, questions).run(trials):
+            self._findings.add("restores", finding)
+        self.snapshots = len(trials)
+
+    def _trial(self, entries: list[Entry], position_max: int) -> Trial:
+        position = self._rng.randint(1, min(len(entries), position_max))
+        lag = self._rng.randint(1, min(position, self._rng.choice(_LAGS_MAX)))
+        return Trial(position, position - lag, entries[position : position + _ENTRIES_AFTER_RESTORE])
 
     def _make_machine(self) -> StateMachine[Any]:
         """Return a state machine that belongs to no node."""
         return self._factory() if self._disks is None else self._disks.make_machine()
-
-
-@contextlib.contextmanager
-def seeded_random(seed: int) -> Generator[None, None, None]:
-    """Seed the module `random` for the duration of the block."""
-    state = random.getstate()
-    random.seed(seed)
-    try:
-        yield
-    finally:
-        random.setstate(state)

@@ -23,9 +23,13 @@ from .._binding._usage_warnings import warn_of_usage
 from .._core import Entry, World
 from .._importing import publish_errors
 from ._application_code import innermost_application_line
-from ._findings import Finding
-from ._program import Program, seeded_random
-from ._replicas import Disagreement, Record
+from ._clocks import seeded_random
+from ._experiments._isolation import CheckSkipped
+from ._experiments._values import canonical_text
+from ._findings import Disagreement, Finding
+from ._program import START_TIME_S, Program
+from ._replicas import Record
+from ._second_process._comparison import ProcessComparison
 from ._simulation_findings import SimulationFindings
 from ._state_factory import GivenObjects, state_factory
 from ._state_text import digest
@@ -38,6 +42,9 @@ CLUSTER_DURATION_S: Final = 60.0
 """How many virtual seconds each simulated cluster runs, up to the final comparison of its replicas."""
 
 TRANSCRIPT_LINES: Final = 40
+
+_REPLAYED_LOGS_MAX: Final = 20
+"""A second process replays only the first clusters of a long run, whose logs have to be kept in memory."""
 
 simulation_lock = threading.RLock()
 
@@ -138,16 +145,6 @@ class SimulationReport:
         )
 
 
-@dataclasses.dataclass(frozen=True)
-class ClusterLog:
-    """The log of one simulated cluster, in which every check held."""
-
-    seed: int
-    entries: list[Entry]
-    lines: list[str]
-    """The outcome of each entry, which must be the same in every process."""
-
-
 Command = Callable[[random.Random], bytes]
 
 
@@ -209,7 +206,7 @@ class Simulation(Generic[R]):
         self.__findings = SimulationFindings()
         self.__was_run = False
         self.__created_at = innermost_application_line(traceback.walk_stack(sys._getframe()))
-        self._logs: list[ClusterLog] | None = None  # kept only if the pytest plugin sets a list
+        self._aioraft_uses_second_process = False
         self._repeat_template = f"Simulation(SEED, {n}, ...).run()"
 
     @property
@@ -232,21 +229,26 @@ class Simulation(Generic[R]):
         faults: dict[str, int] = {}
         snapshots: int | None = None
         log_digest = hashlib.blake2b(digest_size=8)
+        logs: list[list[Record]] = []
+        sample: StateMachine[R] | None = None
         with simulation_lock:
             for seed in seeds:
                 program = Program(seed, self._factory, self._command, self.__findings)
                 figures = self._run_cluster(program)
-                log = _cluster_log(seed, program.checker.log)
-                log_digest.update("\n".join(log.lines).encode(errors="replace"))
-                if self._logs is not None:
-                    self._logs.append(log)
-                for name, count in {**figures, "entries": len(log.entries), "stops": program.checker.stops}.items():
+                log = program.checker.log
+                log_digest.update("\n".join(map(_format_record, log)).encode(errors="replace"))
+                if self._aioraft_uses_second_process and len(logs) < _REPLAYED_LOGS_MAX:
+                    logs.append(log)
+                    sample = program.sample
+                for name, count in {**figures, "entries": len(log), "stops": program.checker.stops}.items():
                     if name in total:
                         total[name] += count
                 for kind, count in figures["faults"].items():
                     faults[kind] = faults.get(kind, 0) + count
                 if program.has_snapshot:
                     snapshots = (snapshots or 0) + program.snapshots
+        if sample is not None:
+            self.__compare_processes(ProcessComparison(self._factory, sample, logs), seeds, time.monotonic() - began)
         for errors in (self.__findings.command_errors, self.__findings.query_errors):
             if (warning := errors.total_failure_text()) is not None:
                 warn_of_usage(warning)
@@ -261,12 +263,24 @@ class Simulation(Generic[R]):
             **total,
         )
 
+    def __compare_processes(self, comparison: ProcessComparison, seeds: list[int], simulation_s: float) -> None:
+        __tracebackhide__ = True
+        try:
+            found = comparison.run(simulation_s)
+        except CheckSkipped as skipped:
+            note = f"The state machine was not checked in a second process, with other string hashes: {skipped}."
+            self.__findings.add("second process", Finding(note, is_note=True))
+            return
+        if found is not None:
+            number, disagreement = found
+            raise self._error(disagreement, seeds[number], is_over=True)
+
     def _aioraft_findings_at_teardown(self) -> list[Finding]:
         """Return what belongs into pytest's summary. The fixture calls this after the test's own assertions."""
         if not self.__was_run:
             return [Finding(f"The simulation at {self.__created_at} was never run, so it checked nothing: call run().")]
         with simulation_lock, seeded_random(self._seed):
-            return self.__findings.finish(self._factory)
+            return self.__findings.finish(self._factory, START_TIME_S)
 
     def _seeds(self, seconds: float) -> Generator[int, None, None]:
         if not 0 < seconds < 1e9:
@@ -282,9 +296,7 @@ class Simulation(Generic[R]):
         try:
             with program.simulated_environment():
                 figures = World(program.seed, self._n).run(program)
-                program.check_snapshots()
-                if self.__query is not None:
-                    program.check_queries(self.__query)
+                program.check_log(self.__query)
         except Disagreement as disagreement:
             raise self._error(disagreement, program.seed, is_over=figures is not None) from disagreement.cause
         except RaftError:
@@ -323,18 +335,14 @@ class Simulation(Generic[R]):
         return []
 
 
-def _cluster_log(seed: int, log: list[Record]) -> ClusterLog:
-    return ClusterLog(seed, [record.entry for record in log], list(map(_format_record, log)))
-
-
 def _format_entry(entry: Entry) -> str:
     """Return an entry with its data, which is needed to debug a state machine."""
     return f"Entry(index={entry.index}, term={entry.term}, data={safe_repr(entry.data)}, timestamp={entry.timestamp!r})"
 
 
 def _format_record(record: Record) -> str:
-    state = "" if record.state is None else digest(record.state)
-    return f"{record.entry.index} {record.entry.term} {digest(record.entry.data)} {state} {record.outcome}"
+    """Return an entry with its outcome. The state is left out, because equal ones may have different snapshots."""
+    return f"{record.entry.index} {record.entry.term} {digest(record.entry.data)} {canonical_text(record.outcome)}"
 
 
 def _as_generator(given: Command | Sequence[bytes]) -> Command:

@@ -1,29 +1,26 @@
 """`SimulationFindings`: what a simulation has noticed without a proof of a bug, for pytest's summary.
 
-Some of it needs further calls of the factory, `restore` or `apply`. A test may count those, or have only a few state
-machines to give. So they wait for the fixture's teardown, and happen only if the run has shown a reason for them.
+The replays as on another host may run code that the test has not meant to run. So they wait for the fixture's teardown,
+and happen only if `apply` has read something from its host.
 """
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any
 
 from .._binding._errors import safe_repr
 from .._binding._state_machine import StateMachine, is_durable
 from ._application_code import Line
+from ._clocks import Clocks
+from ._experiments._instances import InstanceFactory
 from ._findings import Finding
 from ._host_reads import Source
 from ._host_variation import HostVariation, distinct_sources
 from ._offline import NetworkUse, offline
 from ._patches import Patches
 from ._replicas import Record, parts_of
-from ._saved_state import UnequalSnapshots
 from ._undeclared_errors import UndeclaredErrors
-
-_KEPT_SNAPSHOT_PAIRS_MAX: Final = 8
-"""For each cause. With a pickle, nearly every comparison may have unequal bytes."""
 
 
 class SimulationFindings:
@@ -36,7 +33,6 @@ class SimulationFindings:
         """Whether the state machine has its own storage, which a further instance might change."""
         self._patches: Patches | None = None
         self._by_subject: dict[str, Finding] = {}
-        self._unequal_by_advice: dict[str, list[UnequalSnapshots]] = {}
         self._host_sources: set[Source] = set()
         self._host_variations: list[HostVariation] = []
 
@@ -51,11 +47,6 @@ class SimulationFindings:
         """Keep the first finding about each subject."""
         self._by_subject.setdefault(subject, finding)
 
-    def add_unequal(self, unequal: UnequalSnapshots) -> None:
-        kept = self._unequal_by_advice.setdefault(unequal.advice, [])
-        if len(kept) < _KEPT_SNAPSHOT_PAIRS_MAX:
-            kept.append(unequal)
-
     def add_host_reads(self, reads: Iterable[tuple[Source, Line]], log: list[Record]) -> None:
         """Keep a cluster's log if `apply` has read something there that it had not read before."""
         sources = {source: line for source, line in distinct_sources(reads).items() if source not in self._host_sources}
@@ -63,34 +54,29 @@ class SimulationFindings:
             self._host_sources.update(sources)
             self._host_variations.append(HostVariation(log, sources))
 
-    def finish(self, factory: Callable[[], StateMachine[Any]]) -> list[Finding]:
+    def finish(self, factory: Callable[[], StateMachine[Any]], now_s: float) -> list[Finding]:
         """Run the checks that need further state machines, and return all findings."""
         findings = [*self.command_errors.findings(), *self.query_errors.findings(), *self._by_subject.values()]
-        for pairs in self._unequal_by_advice.values():
-            question = "Whether unequal snapshots contain different states"
-            findings += self._unless_skipped(question, functools.partial(_first_finding, pairs, factory))
         for variation in self._host_variations:
-            question = f"Whether it matters that `apply` reads {variation}"
-            findings += self._unless_skipped(question, functools.partial(variation.check, factory))
+            findings += self._vary_host(variation, factory, now_s)
         return findings
 
-    def _unless_skipped(self, question: str, check: Callable[[], list[Finding]]) -> list[Finding]:
-        """Return the findings of a check, or a note that says why it could not run."""
+    def _vary_host(
+        self, variation: HostVariation, factory: Callable[[], StateMachine[Any]], now_s: float
+    ) -> list[Finding]:
+        """Return the findings of the replays, or a note that says why they could not run."""
+        question = f"Whether it matters that `apply` reads {variation}"
         if self.is_durable:
             return [Finding(f"{question} was not checked, because the state machine is durable.", is_note=True)]
         if self._patches is not None and (obstacle := self._patches.obstacle()) is not None:
             return [Finding(f"{question} was not checked, because {obstacle}.", is_note=True)]
         try:
             with offline():
-                return check()
+                machine = factory()
+                clocks = Clocks()
+                with clocks.installed(*parts_of(machine)):
+                    return variation.check(InstanceFactory(factory, machine, clocks, now_s))
         except NetworkUse:
             return [Finding(f"{question} was not checked, because that would use the network.", is_note=True)]
         except Exception as error:  # such as from a factory that has no further state machine
             return [Finding(f"{question} was not checked: {safe_repr(error)}", is_note=True)]
-
-
-def _first_finding(pairs: list[UnequalSnapshots], factory: Callable[[], StateMachine[Any]]) -> list[Finding]:
-    for unequal in pairs:
-        if (finding := unequal.check(factory)) is not None:
-            return [finding]
-    return []

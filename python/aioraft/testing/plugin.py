@@ -17,11 +17,10 @@ It works with every plugin for asyncio tests, and with pytest-asyncio in strict 
 |---|---|
 | `--raft-seeds N` | runs each test that uses `raft_simulation` or `raft_world` with the seeds 1 to N |
 | `--raft-seed SEED` | runs them with this seed, or with N seeds starting from it; the default is a random seed |
-| `--raft-once` | does not run them a second time in another process (see `raft_simulation`) |
+| `--raft-once` | does not replay the logs of `raft_simulation` in a second process |
 
-When a test has passed, `raft_cluster` and `raft_simulation` look for likely bugs, and list them in pytest's summary.
-With `raft_strict = true` in pytest's configuration, such a finding fails its test at the fixture's teardown, and a
-`DivergenceWarning` is an error.
+A proven replication bug fails its test. `raft_cluster` and `raft_simulation` list likely ones in pytest's summary. With
+`raft_strict = true` in pytest's configuration, those fail their tests too, at the fixture's teardown.
 """
 
 from __future__ import annotations
@@ -31,6 +30,7 @@ import contextlib
 import logging
 import os
 import random
+import shlex
 from collections import deque
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
@@ -39,13 +39,7 @@ from weakref import WeakKeyDictionary
 import pytest
 
 from .._test_run import run_directory, stop_exporting
-from ._second_process import (
-    compare_with_second_process,
-    is_second_process,
-    keep_files_of_first_process,
-    repeat_command,
-    write_logs,
-)
+from ._findings import describe_proofs
 from ._summary import attach_findings, summary_lines
 
 if TYPE_CHECKING:
@@ -53,7 +47,7 @@ if TYPE_CHECKING:
     from .._binding._state_machine import StateMachine
     from ._cluster import Cluster
     from ._findings import Finding
-    from ._simulation import Command, Simulation, SimulationError
+    from ._simulation import Command, Simulation
     from ._state_factory import GivenGroups, GivenObjects
     from ._world import World
     from ._world._application import App
@@ -84,6 +78,7 @@ class RaftCluster(Protocol):
         config: Config | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         seed: int | None = None,
+        check_replicas: bool = True,
     ) -> Cluster[R]:
         """Create a cluster, to be opened with `async with`."""
         ...
@@ -125,18 +120,15 @@ class RaftWorld(Protocol):
 
 
 class FixtureUsage:
-    """The simulations, clusters and logs that a test has created through the fixtures, kept for its report."""
+    """The clusters and logs that a test has created through the fixtures, kept for its report."""
 
     def __init__(self) -> None:
         self.seed: int | None = None
-        self.simulations: list[Simulation[Any]] = []
         self.clusters: list[Cluster[Any]] = []
         self.logs: NodeLogs | None = None
         self.has_passed = False
         self.has_failed = False
         """Whether any report of the test is a failure, including that of a subtest."""
-        self.failure_elsewhere: SimulationError | None = None
-        """A failure in the second process, which counts only if this one has none."""
         self.findings: list[Finding] = []
 
 
@@ -174,8 +166,6 @@ class NodeLogs(logging.Handler):
 # pytest loads this module in every project that has aioraft installed. So it uses nothing that an old pytest or pluggy
 # lacks, such as stashes and new-style wrappers, and imports the rest of aioraft only for the tests that use it.
 USAGE_BY_TEST: Final[WeakKeyDictionary[pytest.Item, FixtureUsage]] = WeakKeyDictionary()
-COMPARED_TESTS: Final[WeakKeyDictionary[pytest.Config, set[str]]] = WeakKeyDictionary()
-"""The tests that have run a second time."""
 SESSIONS: Final[set[pytest.Config]] = set()
 """The sessions in progress. A test can run another one in its process."""
 
@@ -190,24 +180,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--raft-once",
         action="store_true",
-        help="do not rerun passing tests in a second process with different string hashes",
+        help="do not replay a simulation's logs in a second process with different string hashes",
     )
     parser.addini(
         "raft_strict",
         type="bool",
         default=False,
-        help="fail a test for a DivergenceWarning, and for each likely bug that raft_cluster or raft_simulation finds",
+        help="fail a test for each likely bug that raft_cluster or raft_simulation finds, not only for proven ones",
     )
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Called by pytest, after the same hook of a conftest.py, and before the logging plugin opens its file."""
+    """Called by pytest."""
     SESSIONS.add(config)
     run_directory()  # aioraft may have been imported before pytest
-    if is_second_process():
-        keep_files_of_first_process(config)
-    if config.getini("raft_strict"):
-        config.addinivalue_line("filterwarnings", "error::aioraft.DivergenceWarning")
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
@@ -233,33 +219,33 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Called by pytest: generate one test per seed."""
     count = metafunc.config.getoption("raft_seeds")
     if count is not None and "raft_seed" in metafunc.fixturenames:
-        first = metafunc.config.getoption("raft_seed")
-        first = 1 if first is None else first
+        first = _first_seed(metafunc.config)
         seeds = range(first, first + count)
         metafunc.parametrize("raft_seed", seeds, indirect=True, ids=[f"seed-{seed}" for seed in seeds])
+
+
+def _first_seed(config: pytest.Config) -> int:
+    """Return where the seeds of `--raft-seeds` begin."""
+    given = config.getoption("raft_seed")
+    return 1 if given is None else int(given)
+
+
+def _repeat_command(item: pytest.Item, seed: int | str) -> str:
+    """Return the command that runs a test with a seed."""
+    path = getattr(item, "path", None) or item.reportinfo()[0]  # pytest 6 has no such attribute
+    name = f"{os.path.relpath(path, item.config.invocation_params.dir)}::{item.nodeid.partition('::')[2]}"
+    options = f"--raft-seed {seed}"
+    params = getattr(getattr(item, "callspec", None), "params", {})
+    if "raft_seed" in params:
+        name = name.replace(f"seed-{params['raft_seed']}", f"seed-{seed}")
+        options += " --raft-seeds 1"
+    return f"pytest {shlex.quote(name)} {options}"
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Called by pytest before a test, and again if a plugin repeats the test."""
     USAGE_BY_TEST.pop(item, None)
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_runtest_call(item: pytest.Item) -> None:
-    """Called by pytest: a simulation that has passed runs again in another process, for its first seed only."""
-    __tracebackhide__ = True
-    usage = USAGE_BY_TEST.get(item)
-    if usage is None or usage.seed is None or not isinstance(item, pytest.Function):
-        return
-    if is_second_process():
-        write_logs(usage.simulations)
-    elif not item.config.getoption("raft_once") and not usage.has_failed:
-        compared = COMPARED_TESTS.setdefault(item.config, set())
-        test = item.nodeid.replace(f"seed-{usage.seed}", "")
-        if test not in compared:
-            usage.failure_elsewhere = compare_with_second_process(item, usage.seed, usage.simulations)
-            compared.add(test)
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -272,9 +258,6 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     report: pytest.TestReport = outcome.get_result()
     if call.when == "call":
         usage.has_passed = report.passed and not usage.has_failed
-    if call.when == "teardown" and report.passed and usage.has_passed and usage.failure_elsewhere is not None:
-        report.outcome = "failed"
-        report.longrepr = str(usage.failure_elsewhere)
     if call.when == "teardown" and usage.findings:
         attach_findings(report, usage.findings)
     if report.failed:
@@ -302,7 +285,7 @@ def _add_report_sections(
         report.sections.append(("aioraft simulation, virtual seconds", "\n".join(error.transcript)))
     if usage.seed is not None:
         seed = error.seed if isinstance(error, SimulationError) else usage.seed
-        report.sections.append(("aioraft seed", repeat_command(item, seed)))
+        report.sections.append(("aioraft seed", _repeat_command(item, seed)))
     for cluster in usage.clusters:
         report.sections.append(("aioraft seed", f"raft_cluster(..., seed={cluster.seed})"))
     if usage.logs is not None and not _shows_logs(item) and (text := usage.logs.text()):
@@ -321,15 +304,15 @@ def _usage_of(request: pytest.FixtureRequest) -> FixtureUsage:
 
 
 def _run_teardown_checks(request: pytest.FixtureRequest, checks: Iterable[Callable[[], list[Finding]]]) -> None:
-    """Run a fixture's checks, and keep their findings for the summary. With `raft_strict`, fail the test for them."""
+    """Run a fixture's checks. Fail the test for proven bugs, and keep the other findings for the summary."""
     __tracebackhide__ = True
     usage = _usage_of(request)
-    # A test that ended early leaves misleading evidence, such as a simulation that was never run. In the second
-    # process, the findings would repeat those of the first.
-    if not usage.has_passed or is_second_process():
+    if not usage.has_passed:  # it leaves misleading evidence, such as a simulation that was never run
         return
     findings = [finding for check in checks for finding in check()]
-    usage.findings += findings
+    usage.findings += [finding for finding in findings if not finding.is_proven]
+    if proofs := dict.fromkeys(finding.text for finding in findings if finding.is_proven):
+        _fail_with(describe_proofs(proofs))
     likely_bugs = dict.fromkeys(finding.text for finding in findings if not finding.is_note)
     if likely_bugs and request.config.getini("raft_strict"):
         _fail_with("\n".join([*likely_bugs, "(This fails the test because raft_strict is set.)"]))
@@ -347,7 +330,7 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[RaftCluster]:
     Clusters that a test leaves open are closed at its end. If the test fails, its report includes the nodes' logs.
 
     If it passes, the fixture compares the replicas' results and saved states, and tries snapshots on new instances from
-    the test's factory. It lists what it finds in pytest's summary, or fails the test if `raft_strict` is set.
+    the test's factory. A proven bug fails the test at the teardown, and a likely one goes into pytest's summary.
     """
     __tracebackhide__ = True
     from ._cluster import Cluster
@@ -359,7 +342,7 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[RaftCluster]:
     def make(*args: Any, **settings: Any) -> Cluster[Any]:
         cluster: Cluster[Any] = Cluster(*args, **settings)
         usage.clusters.append(cluster)
-        checks.append(cluster._aioraft_begin_checks().findings)
+        checks.append(cluster._aioraft_defer_findings())
         return cluster
 
     with usage.logs.capturing():
@@ -380,23 +363,24 @@ def raft_seed(request: pytest.FixtureRequest) -> int:
 def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> Iterator[RaftSimulation]:
     """Create simulated clusters: `raft_simulation(3, Stock, command=...).run(seconds=600)`.
 
-    A test that passes runs a second time, in a process with different string hashes and a different time zone, and must
-    produce the same results there. With `--raft-seeds` this is done only for the first seed.
+    `run` also replays the logs in a process with different string hashes and a different time zone, which must produce
+    the same results. With `--raft-seeds` this is done only for the first seed.
     """
     from ._simulation import Simulation
 
-    usage = _usage_of(request)
-    usage.seed = raft_seed
+    _usage_of(request).seed = raft_seed
+    is_first_seed = request.config.getoption("raft_seeds") is None or raft_seed == _first_seed(request.config)
+    checks: list[Callable[[], list[Finding]]] = []
 
     def make(*args: Any, **settings: Any) -> Simulation[Any]:
         simulation: Simulation[Any] = Simulation(raft_seed, *args, **settings)
-        simulation._repeat_template = repeat_command(request.node, "SEED")
-        simulation._logs = []
-        usage.simulations.append(simulation)
+        simulation._repeat_template = _repeat_command(request.node, "SEED")
+        simulation._aioraft_uses_second_process = is_first_seed and not request.config.getoption("raft_once")
+        checks.append(simulation._aioraft_findings_at_teardown)
         return simulation
 
     yield make
-    _run_teardown_checks(request, [simulation._aioraft_findings_at_teardown for simulation in usage.simulations])
+    _run_teardown_checks(request, checks)
 
 
 @pytest.fixture
@@ -408,7 +392,7 @@ def raft_world(request: pytest.FixtureRequest, raft_seed: int) -> RaftWorld:
 
     def make(**settings: Any) -> World:
         world = World(raft_seed, **settings)
-        world._repeat_command = repeat_command(request.node, raft_seed)
+        world._repeat_command = _repeat_command(request.node, raft_seed)
         return world
 
     return make

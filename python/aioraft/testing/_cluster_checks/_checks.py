@@ -1,4 +1,4 @@
-"""`ClusterChecks`: records the replicas of one test cluster, and checks them at the fixture's teardown."""
+"""`ClusterChecks`: records the replicas of one test cluster, and checks them after it has closed."""
 
 from __future__ import annotations
 
@@ -8,21 +8,31 @@ import dataclasses
 import functools
 import weakref
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from ..._binding._replica._replica import Replica
-from ..._binding._state_machine import StateMachine, has_snapshot, is_durable
-from .._findings import Finding
+from ..._binding._state_machine import StateMachine, applies_only_sql, has_folder, has_snapshot, is_durable
+from ..._core import Entry
+from .._clocks import REAL_FUNCTIONS, Clocks, seeded_random
+from .._experiments._behavior import repeat_commands
+from .._experiments._calls import Question
+from .._experiments._instances import InstanceFactory, SnapshotFailure, with_folders
+from .._experiments._isolation import CheckSkipped, run_isolated
+from .._experiments._restore_check import RestoreCheck, Trial
+from .._experiments._shared_state import SharedStateCheck, describe_class_attributes
+from .._experiments._states import classes_of, freeze_state, list_attributes, name_classes, owners_by_label
+from .._experiments._values import Freezer, find_difference
+from .._findings import Disagreement, Finding
 from .._patches import Patches
+from ._clock_check import describe_clock_use
 from ._history import History
-from ._instances import InstanceFactory, SnapshotFailure
-from ._isolation import CheckSkipped, run_isolated
 from ._recording import record
 from ._replica_comparison import AttributeComparison, ReplicaView, describe_different_results, differing_pairs
-from ._restore_check import RestoreCheck
-from ._shared_state import describe_class_attributes
-from ._states import classes_of, freeze_state, list_attributes, name_classes
-from ._values import Freezer
+
+T = TypeVar("T")
+
+_SNAPSHOTS_MAX: Final = 4
+_LATER_ENTRIES_MAX: Final = 32
 
 _GROUPS_PER_KIND_MAX: Final = 2
 """The groups of one kind run the same code, so only the busiest get experiments."""
@@ -47,7 +57,7 @@ class _ClosedLog:
 
 
 class ClusterChecks:
-    """The checks of `raft_cluster` that have no proof of a bug, and so report findings."""
+    """The checks of one cluster that need the history of its replicas, or further instances."""
 
     def __init__(self, make_state: Callable[[str | None], StateMachine[Any]]) -> None:
         """`make_state` returns a new state for a kind of group, or for the main log if it gets None."""
@@ -97,58 +107,117 @@ class ClusterChecks:
         return [finding for logs in logs_by_kind.values() for finding in self._check_kind(logs)]
 
     def _check_kind(self, logs: list[_ClosedLog]) -> list[Finding]:
-        """Return the first finding for the main log or for the groups of one kind, or else the notes."""
+        """Return the first proven finding for the main log or for the groups of one kind, or else all others."""
         for log in logs:
             if text := describe_different_results(log.replicas):
-                return [_finding(log, text + self._name_shared_cause(log))]
-        notes: list[Finding] = []
+                return [_about(log, Finding(text + self._name_shared_cause(log), is_proven=True))]
+        findings: list[Finding] = []
         logs.sort(key=lambda log: (any(differing_pairs(log.replicas)), len(log.history.results)), reverse=True)
-        for log in logs[:_GROUPS_PER_KIND_MAX]:
-            machine = log.replicas[0].machine
-            if is_durable(machine) or not _needs_experiments(log):
-                continue
+        for log in filter(_needs_experiments, logs[:_GROUPS_PER_KIND_MAX]):
             try:
-                if log.obstacle is not None:
-                    raise CheckSkipped(log.obstacle)
-                if text := run_isolated(functools.partial(self._experiment, log)):
-                    return [_finding(log, text)]
+                finding = self._run(log, functools.partial(_experiment, log))
             except CheckSkipped as skipped:
-                notes.append(Finding(f"The state of {name_classes(machine)} was not checked: {skipped}.", is_note=True))
-        return notes
+                names = name_classes(log.replicas[0].machine)
+                findings.append(Finding(f"The state of {names} was not checked: {skipped}.", is_note=True))
+                continue
+            if finding is not None and finding.is_proven:
+                return [_about(log, finding)]
+            if finding is not None:
+                findings.append(_about(log, finding))
+        return findings
 
     def _name_shared_cause(self, log: _ClosedLog) -> str:
         """Return a further line for a finding about results, if the replicas share an attribute."""
         machine = log.replicas[0].machine
-        if is_durable(machine) or log.obstacle is not None:
+        if is_durable(machine):
             return ""
         with contextlib.suppress(CheckSkipped):
-            if text := run_isolated(
-                lambda: describe_class_attributes(self._factory(log), machine, log.history.entries)
-            ):
+            if text := self._run(log, lambda factory: describe_class_attributes(factory, machine, log.history.entries)):
                 return f"\n{text}"
         return ""
 
-    def _factory(self, log: _ClosedLog) -> InstanceFactory:
-        return InstanceFactory(functools.partial(self._make_state, log.kind), classes_of(log.replicas[0].machine))
+    def _run(self, log: _ClosedLog, experiment: Callable[[InstanceFactory], T]) -> T:
+        """Run an experiment with new instances of a log's state. Raises `CheckSkipped`."""
+        if log.obstacle is not None:
+            raise CheckSkipped(log.obstacle)
+        machine = log.replicas[0].machine
+        clocks = Clocks()
+        now_s = REAL_FUNCTIONS["time"]()
 
-    def _experiment(self, log: _ClosedLog) -> str | None:
-        factory = self._factory(log)
-        questions = {question: None for replica in log.replicas for question in replica.history.questions}
-        try:
-            for one, other in differing_pairs(log.replicas):
-                if text := AttributeComparison(factory, one, other, questions).run():
-                    return text
-            if any(entry.index in log.history.results for entry in log.history.entries):
-                return RestoreCheck(factory, log.history, questions).run()
-        except SnapshotFailure as failure:
-            names = {attribute.name for replica in log.replicas for attribute in list_attributes(replica.machine)}
-            if failure.missing_attribute in names:  # the test has set it on its own instances
-                raise CheckSkipped(str(failure)) from None
-            return f"{failure}, for a state that the test's commands lead to."
+        def run() -> T:
+            clocks.move_to_this_thread()
+            with with_folders(functools.partial(self._make_state, log.kind)) as make:
+                return experiment(InstanceFactory(make, machine, clocks, now_s))
+
+        with seeded_random(0), contextlib.ExitStack() as stack:
+            try:
+                stack.enter_context(clocks.installed(*owners_by_label(machine).values()))
+            except (KeyError, TypeError, ValueError):
+                raise CheckSkipped("the test has replaced datetime.datetime") from None
+            return run_isolated(run)
+
+
+def _experiment(log: _ClosedLog, factory: InstanceFactory) -> Finding | None:
+    questions = list({question: None for replica in log.replicas for question in replica.history.questions})
+    try:
+        for one, other in differing_pairs(log.replicas):
+            if finding := AttributeComparison(factory, one, other, questions).run():
+                return finding
+        return _replay(log, factory, questions)
+    except Disagreement as disagreement:
+        return Finding(disagreement.details, is_proven=True)
+    except SnapshotFailure as failure:
+        names = {attribute.name for replica in log.replicas for attribute in list_attributes(replica.machine)}
+        # The test may have set the attribute on its own instances.
+        if not failure.points_to_code or failure.missing_attribute in names:
+            raise CheckSkipped(str(failure)) from None
+        # This is no proof, because a new instance may lack something that the test has set up.
+        return Finding(f"{failure}, for a state that the test's commands lead to.")
+
+
+def _replay(log: _ClosedLog, factory: InstanceFactory, questions: list[Question]) -> Finding | None:
+    """Run the experiments that repeat the first entries of a log."""
+    history = log.history
+    # A *position* is a number of applied entries. The entries after the last command are of no interest.
+    positions = [number for number, entry in enumerate(history.entries, 1) if entry.index in history.results]
+    if not positions:
         return None
+    entries = history.entries[: positions[-1]]
+    has_same_results = True
+    if not factory.is_durable:
+        sharing = SharedStateCheck(factory, entries, questions)
+        has_same_results = _has_same_results(factory, entries, history)
+        if text := sharing.finish():
+            return Finding(text)  # it may be a fake of an external service
+    if text := describe_clock_use(factory, entries, questions):
+        return Finding(text, is_proven=True)
+    if factory.is_durable or not has_snapshot(log.replicas[0].machine):
+        return None
+    if not has_same_results:
+        raise CheckSkipped("the test's commands have other results on a new instance, outside a node")
+    return next(iter(RestoreCheck(factory, entries, questions).run(_trials(entries, positions))), None)
 
 
-def view_of(replica: Replica, history: History | None = None, freezer: Freezer | None = None) -> ReplicaView:
+def _has_same_results(factory: InstanceFactory, entries: list[Entry], history: History) -> bool:
+    """Apply the entries to a new instance. Return whether it has the results of the replicas."""
+    instance = factory.new()
+    results = {entry.index: instance.apply(entry) for entry in entries}
+    recorded = history.results
+    return not any(find_difference("", results[index], recorded[index][1]) for index in results.keys() & recorded)
+
+
+def _trials(entries: list[Entry], positions: list[int]) -> list[Trial]:
+    """Spread snapshots over the commands, because the end of a test often has nothing pending."""
+    count = min(_SNAPSHOTS_MAX, len(positions))
+    chosen = [positions[len(positions) * part // count - 1] for part in range(1, count + 1)]
+    again = repeat_commands([entries[position - 1] for position in positions], entries[-1])
+    return [
+        Trial(position, previous, entries[position : position + _LATER_ENTRIES_MAX] or again)
+        for previous, position in zip([0, *chosen], chosen, strict=False)
+    ]
+
+
+def view_of(replica: Replica, history: History | None, freezer: Freezer | None = None) -> ReplicaView:
     """Return the present state of a running replica. Without `history`, it has an empty one."""
     state = None
     if not replica.is_partly_applied and not is_durable(replica.machine):
@@ -159,11 +228,12 @@ def view_of(replica: Replica, history: History | None = None, freezer: Freezer |
 
 
 def _needs_experiments(log: _ClosedLog) -> bool:
-    """Whether the test has used the state, and snapshots or queries could show a mistake in it."""
-    has_questions = any(replica.history.questions for replica in log.replicas)
-    return log.history.last_entry is not None and (has_snapshot(log.replicas[0].machine) or has_questions)
+    """Whether the test has used the state, and further instances can run the application's code without harm."""
+    machine = log.replicas[0].machine
+    has_own_storage = is_durable(machine) and not has_folder(machine)
+    return log.history.last_entry is not None and not has_own_storage and not applies_only_sql(machine)
 
 
-def _finding(log: _ClosedLog, text: str) -> Finding:
+def _about(log: _ClosedLog, finding: Finding) -> Finding:
     where = "" if log.kind is None else f" in {log.name}"
-    return Finding(f"{name_classes(log.replicas[0].machine)}{where}: {text}")
+    return dataclasses.replace(finding, text=f"{name_classes(log.replicas[0].machine)}{where}: {finding.text}")

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from ..._binding._errors import safe_repr
 from ..._binding._state_machine import StateMachine, is_durable
-from ..._binding._wire._entries import OBJECT
-from ..._binding._wire._outcomes import Encoded
 from ..._core import Entry
-from ...objects._wire._headers import split_header
-from ._states import State, freeze_state
-from ._values import Freezer, Frozen, find_difference
+from .._experiments._calls import Question, freeze_outcome
+from .._experiments._states import State, freeze_state
+from .._experiments._values import Freezer, Frozen, find_difference
 
 # These limits keep the cost of a long test from growing with its length.
 _ENTRIES_MAX: Final = 64
@@ -21,30 +18,6 @@ _QUESTIONS_MAX: Final = 12
 _QUESTION_BYTES_MAX: Final = 4096
 _RESULT_VALUES_MAX: Final = 2000
 _STATE_VALUES_MAX: Final = 2000
-
-
-class Question(NamedTuple):
-    """A query of the state machine, or with a `target`, of the replicated object of that name."""
-
-    data: bytes
-    target: str | None = None
-    method: str = ""
-
-    def __str__(self) -> str:
-        return f"query({safe_repr(self.data)})" if self.target is None else f"objects[{self.target!r}].{self.method}()"
-
-
-def describe_command(entry: Entry) -> str:
-    """Return an entry's command, for a message."""
-    if entry.kind != OBJECT:
-        return safe_repr(entry.data)
-    head, _ = split_header(entry.data)
-    return head[1:].decode(errors="replace").rpartition("/")[0].replace("/", ".")
-
-
-def freeze_outcome(outcome: object, freezer: Freezer) -> Frozen:
-    """Return a frozen result or exception. Raises `TooLargeError`."""
-    return freezer.freeze(outcome.returned if type(outcome) is Encoded else outcome)
 
 
 class History:

@@ -19,8 +19,9 @@ from ...objects._log._backend import Call
 from ...objects._replica._objects import Objects
 from ...objects._wire._headers import split_header
 from ...objects._wire._queries import RunQuery, decode_object_query
-from ._history import History, Question
-from ._states import is_custom
+from .._experiments._calls import Question
+from .._experiments._states import is_custom
+from ._history import History
 
 
 def record(replica: Replica, on_use: Callable[[], None]) -> History:

@@ -17,11 +17,14 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from ..._binding._state_machine import StateMachine, has_snapshot
-from ._behavior import changed_by_queries, find_effects, observe, repeat_commands, steady_questions, without_noise
-from ._history import History, Question, describe_command
-from ._instances import Instance, InstanceFactory, Snapshot
-from ._states import State, state_differences
-from ._values import Difference, find_difference
+from .._experiments._behavior import is_essential, repeat_commands, steady_questions
+from .._experiments._calls import Question, describe_command
+from .._experiments._instances import Instance, InstanceFactory, Snapshot
+from .._experiments._saved_state import saved_differences
+from .._experiments._states import State, state_differences
+from .._experiments._values import Difference, find_difference
+from .._findings import Finding
+from ._history import History
 
 _LISTED_ATTRIBUTES_MAX: Final = 3
 
@@ -152,23 +155,23 @@ class AttributeComparison:
         labels = _attribute_differences(one, other)
         self._origins = {label: find_origin(label, one.history, other.history) for label in labels}
 
-    def run(self) -> str | None:
-        """Return a description of the divergence, if there is one. Raises `CheckSkipped` and `SnapshotFailure`."""
+    def run(self) -> Finding | None:
+        """Return the divergence, if there is one. Raises `CheckSkipped` and `SnapshotFailure`."""
         if not has_snapshot(self._one.machine):
             return self._compare_answers()
-        snapshots = [self._instance(replica).snapshot() for replica in (self._one, self._other)]
-        if snapshots[0] == snapshots[1]:
+        instances = [self._instance(replica) for replica in (self._one, self._other)]
+        states = [instance.saved() for instance in instances]
+        if states[0] == states[1]:
             return None
-        states = [self._factory.saved_state(snapshot) for snapshot in snapshots]
-        saved = state_differences(*states).keys() & self._origins.keys()
-        saved -= self._factory.unsteady_attributes(snapshots[0])
+        saved = saved_differences(self._factory, *states).keys() & self._origins.keys()
         if by_commands := [label for label in saved if self._origins[label].is_command]:
             return self._report(by_commands, _DETERMINISM_ADVICE)
+        snapshots = [instance.snapshot() for instance in instances]
         if saved and any(self._is_essential(saved, snapshot) for snapshot in snapshots):
             return self._report(saved, _OUTSIDE_ADVICE)
-        return self._compare_order(snapshots, state_differences(*states, exact=True))
+        return self._compare_order(snapshots, saved_differences(self._factory, *states, exact=True))
 
-    def _compare_order(self, snapshots: list[Snapshot], saved: Collection[str]) -> str | None:
+    def _compare_order(self, snapshots: list[Snapshot], saved: Collection[str]) -> Finding | None:
         """Describe an attribute among `saved` that has the same items on both replicas, but that a query reorders."""
         for label, difference in _attribute_differences(self._one, self._other, exact=True).items():
             if label in self._origins or label not in saved:
@@ -176,7 +179,7 @@ class AttributeComparison:
             for snapshot in snapshots:
                 if self._is_changed_by_queries(label, snapshot) and self._is_essential([label], snapshot):
                     line = f"  {difference.describe(self._one.place, self._other.place)}. A query changes it."
-                    return f"{_SAVED_STATES_DIFFER}\n{line}\n{_OUTSIDE_ADVICE}"
+                    return Finding(f"{_SAVED_STATES_DIFFER}\n{line}\n{_OUTSIDE_ADVICE}")
         return None
 
     def _is_changed_by_queries(self, label: str, snapshot: Snapshot) -> bool:
@@ -192,32 +195,17 @@ class AttributeComparison:
         last = replica.history.last_entry
         return self._factory.adopt(replica.machine, 1 if last is None else last.version)
 
-    def _report(self, labels: Collection[str], advice: str) -> str:
-        return "\n".join([_SAVED_STATES_DIFFER, *describe_attributes(self._one, self._other, labels), advice])
+    def _report(self, labels: Collection[str], advice: str) -> Finding:
+        lines = [_SAVED_STATES_DIFFER, *describe_attributes(self._one, self._other, labels), advice]
+        return Finding("\n".join(lines), is_proven=True)
 
     def _is_essential(self, labels: Collection[str], snapshot: Snapshot) -> bool:
-        """Whether a state behaves differently once these attributes are reset to their initial values."""
         history = self._one.history
         commands = [entry for entry, _ in history.results.values()]
         entries = [] if history.last_entry is None else repeat_commands(commands, history.last_entry)
-        questions = list(self._questions)
+        return is_essential(self._factory, labels, snapshot, entries, list(self._questions))
 
-        reset = self._factory.restored(snapshot)
-        before = reset.state()
-        reset.take_attributes(self._factory.new(), labels)
-        if reset.state() == before:
-            return False
-
-        expected = observe(self._factory.restored(snapshot), entries, questions)
-        effects = find_effects(self._factory, expected, observe(reset, entries, questions))
-        ignored = changed_by_queries(self._factory, questions).union(labels)
-        effects = [effect for effect in effects if effect.subject not in ignored]
-        if not effects:
-            return False
-        noise = find_effects(self._factory, expected, observe(self._factory.restored(snapshot), entries, questions))
-        return bool(without_noise(effects, noise, reset))
-
-    def _compare_answers(self) -> str | None:
+    def _compare_answers(self) -> Finding | None:
         """Without snapshots, only the queries show which attributes belong to the replicated state."""
         by_commands = [label for label, origin in self._origins.items() if origin.is_command]
         if not by_commands:
@@ -228,5 +216,5 @@ class AttributeComparison:
             if difference := find_difference(f"the answer to {question}", one.ask(question), other.ask(question)):
                 summary = f"After the same entries, {difference.describe(self._one.place, self._other.place)}."
                 attributes = describe_attributes(self._one, self._other, by_commands)
-                return "\n".join([summary, *attributes, _DETERMINISM_ADVICE])
+                return Finding("\n".join([summary, *attributes, _DETERMINISM_ADVICE]), is_proven=True)
         return None

@@ -14,7 +14,7 @@ import contextlib
 import dataclasses
 import itertools
 from collections.abc import Generator
-from typing import Any, Final, NamedTuple, TypeAlias, cast
+from typing import Any, Final, NamedTuple, cast
 
 from ..._binding._replica import _snapshots
 from ..._binding._replica._checks._snapshot_check import state_digest_of
@@ -23,8 +23,10 @@ from ..._binding._replica._replica import Replica
 from ..._binding._state_machine import StateMachine, has_folder, has_snapshot, restore_at_once
 from ..._core import Capture, DriverHandle
 from ...objects import Objects
-from .._replicas import BYTES_TYPES, chunks_of, state_bytes, state_method
-from .._state_text import format_difference, format_value
+from .._experiments._instances import SavedState, SnapshotData, take_snapshot
+from .._experiments._saved_state import byte_differences, list_differences
+from .._experiments._states import State, freeze_large_state, state_differences
+from .._experiments._values import Difference
 from ._machines import RunContext
 from ._os_patches import on_this_thread
 from ._rollback_guard import group_kind
@@ -41,26 +43,24 @@ _ADVICE: Final = (
 _SAMPLES_MAX: Final = 8
 """How many of its latest snapshots are kept for each build, kind of group and version."""
 
-_Snapshot: TypeAlias = bytes | tuple[bytes, ...]
-
 
 @dataclasses.dataclass
 class _Build:
     template: Template
-    samples: dict[int, collections.deque[_Snapshot]]
+    samples: dict[int, collections.deque[SnapshotData]]
     """Its snapshots, by the state machine version that was in effect."""
 
 
 class _Restored(NamedTuple):
     """What a scratch instance shows after `restore`."""
 
-    snapshot: _Snapshot
+    snapshot: SnapshotData
     digest: int | None
-    state: bytes
+    state: SavedState
     is_canonical: bool
     """Whether equal states are known to have an equal `state`."""
-    attributes: str | None
-    """The instance's attributes as text. None if the state is in files."""
+    attributes: State
+    """Empty if the state is in files."""
 
 
 class SnapshotExchange:
@@ -127,7 +127,7 @@ class SnapshotExchange:
             return
         samples = build.samples.setdefault(version, collections.deque(maxlen=_SAMPLES_MAX))
         with contextlib.suppress(Exception):  # the node logs a `snapshot` that raises, and continues
-            if (snapshot := _take(machine)) not in samples:
+            if (snapshot := take_snapshot(machine)) not in samples:
                 samples.append(snapshot)
 
     def _find_failure(self) -> Failure | None:
@@ -157,7 +157,7 @@ def _check_pair(writer: _Build, reader: _Build, subject: str) -> Failure | None:
     return None
 
 
-def _round_trip(sample: _Snapshot, writer: Template, reader: _Build) -> tuple[str, Exception | None] | None:
+def _round_trip(sample: SnapshotData, writer: Template, reader: _Build) -> tuple[str, Exception | None] | None:
     """Pass a snapshot to the other build and back. Return what goes wrong, and the exception if there is one."""
     other = reader.template
     expected = _restore_own(writer, sample)
@@ -171,25 +171,23 @@ def _round_trip(sample: _Snapshot, writer: Template, reader: _Build) -> tuple[st
         found = _restore(writer, passed.snapshot)
     except Exception as error:
         return f"{writer.name} cannot restore a snapshot of {other.name}: {error!r}.", error
-    if _has_changed(expected, found):
-        return (
-            f"the state of {writer.name} changes when snapshots pass it to {other.name} and back:\n"
-            f"  {format_difference(expected.state, found.state)} before,\n"
-            f"  {format_difference(found.state, expected.state)} after."
-        ), None
+    if changes := _changes(expected, found):
+        summary = f"the state of {writer.name} changes when snapshots pass it to {other.name} and back:"
+        return "\n".join([summary, *list_differences(changes, "before", "after")]), None
     if len({expected.digest, passed.digest, found.digest} - {None}) > 1:
         return f"state_digest() changes when snapshots pass the state between {writer.name} and {other.name}.", None
     return None
 
 
-def _has_changed(expected: _Restored, found: _Restored) -> bool:
+def _changes(expected: _Restored, found: _Restored) -> dict[str, Difference]:
+    """Compare like `saved_differences`, whose instances would not run in the build's simulated process."""
     if expected.state == found.state:
-        return False
-    # Equal states can have different snapshots, for example by the order of a set.
-    return expected.is_canonical or expected.attributes != found.attributes
+        return {}
+    attributes = state_differences(expected.attributes, found.attributes)
+    return byte_differences(expected.state, found.state) | attributes if expected.is_canonical else attributes
 
 
-def _restore_own(template: Template, snapshot: _Snapshot) -> _Restored:
+def _restore_own(template: Template, snapshot: SnapshotData) -> _Restored:
     """Restore a build's own snapshot, or raise `NotIsolated`.
 
     If this fails, the other build is not to blame: the clone may lack something that `main` sets up later.
@@ -200,20 +198,11 @@ def _restore_own(template: Template, snapshot: _Snapshot) -> _Restored:
         raise NotIsolated(f"a clone of {template.name} cannot restore its own snapshot: {error!r}") from error
 
 
-def _restore(template: Template, snapshot: _Snapshot) -> _Restored:
+def _restore(template: Template, snapshot: SnapshotData) -> _Restored:
     with template.instance() as machine:
         restore_at_once(machine, snapshot if isinstance(snapshot, bytes) else iter(snapshot))
-        taken, is_canonical = _take(machine), state_method(machine) == "comparable_state"
-        if has_folder(machine):
-            attributes = None
-            is_canonical |= taken == snapshot
-        else:
-            attributes = format_value(object.__getstate__(machine))
-        return _Restored(taken, state_digest_of(machine), state_bytes(machine, None), is_canonical, attributes)
-
-
-def _take(machine: StateMachine[Any]) -> _Snapshot:
-    returned = machine.snapshot()
-    data = returned() if callable(returned) else returned
-    chunks = tuple(chunks_of(data))
-    return chunks[0] if isinstance(data, BYTES_TYPES) else chunks
+        taken = take_snapshot(machine)
+        state = SavedState.of(machine)
+        is_canonical = state.is_comparable or (has_folder(machine) and taken == snapshot)
+        attributes = {} if has_folder(machine) else freeze_large_state(machine)
+        return _Restored(taken, state_digest_of(machine), state, is_canonical, attributes)

@@ -13,9 +13,12 @@ from typing import Any, Final
 from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._compared_machine import digests_of
 from ..._binding._replica._replica import Replica
+from ..._binding._state_machine import is_durable
 from ...objects._queues._state import QueueState
 from ...objects._replica._objects import Objects
 from .._divergence_check import replicas_by_log
+from .._experiments._saved_state import list_differences
+from .._experiments._states import freeze_large_state, state_differences
 from .._replicas import describe_difference
 from ._machines import Machine, Process, RunContext
 
@@ -167,12 +170,22 @@ def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
             theirs = _digests(other)
             for part in sorted(ours.keys() & theirs.keys()):
                 if ours[part][0] == theirs[part][0] and ours[part][1] != theirs[part][1]:
-                    yield f"{part} of {log} differs {where}"
+                    yield f"{part} of {log} differs {where}{_name_attributes(first, other)}"
             if first.is_partly_applied or other.is_partly_applied:
                 yield f"{log} is being restored {where}"
             elif difference := describe_difference(first.state_machine, other.state_machine):
-                yield f"{log} differs {where}: {difference}"
+                yield f"{log} differs {where}: {difference}{_name_attributes(first, other)}"
         equal.add(log)
+
+
+def _name_attributes(one: Replica, other: Replica) -> str:
+    """Return further lines for a message, with the attributes in which two diverged replicas differ."""
+    is_at_same_entry = one.context.driver.applied == other.context.driver.applied
+    if not is_at_same_entry or one.is_partly_applied or other.is_partly_applied or is_durable(one.machine):
+        return ""
+    differences = state_differences(freeze_large_state(one.machine), freeze_large_state(other.machine))
+    lines = list_differences(differences, f"on node {one.node.id}", f"on node {other.node.id}")
+    return "".join(f"\n{line}" for line in lines)
 
 
 def _digests(replica: Replica) -> Digests:

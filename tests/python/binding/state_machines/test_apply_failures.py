@@ -143,9 +143,8 @@ async def test_it_outlasts_snapshots_that_the_equal_nodes_send_each_other(tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("total", [0, 1])
-@pytest.mark.filterwarnings("ignore::aioraft.DivergenceWarning")
 async def test_a_build_with_a_digest_ends_it_if_the_states_are_equal(total, tmp_path):
-    async with Cluster(3, builds(New, Old, Old, with_digest(New)), data_dir=tmp_path) as cluster:
+    async with Cluster(3, builds(New, Old, Old, with_digest(New)), data_dir=tmp_path, check_replicas=False) as cluster:
         await cluster.nodes[0].propose(b"%d" % total)
         await cluster.nodes[0].propose(b"double")
         await until(lambda: all(differences(cluster)), "all nodes show the difference")

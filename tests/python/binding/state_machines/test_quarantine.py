@@ -22,7 +22,6 @@ pytestmark = [
     pytest.mark.asyncio,
     pytest.mark.virtual,
     pytest.mark.slow,
-    pytest.mark.filterwarnings("ignore::aioraft.DivergenceWarning"),
 ]
 
 COMPARED_S = 30
@@ -88,7 +87,7 @@ async def roll_out(cluster, write):
 async def test_a_changed_command_of_an_object_stops_the_rollout_at_its_first_node(tmp_path):
     old, new = account(1), account(100)
     kinds = builds(old, old, old, new, old)
-    async with Cluster(3, lambda: Objects({"it": kinds()}), data_dir=tmp_path) as cluster:
+    async with Cluster(3, lambda: Objects({"it": kinds()}), data_dir=tmp_path, check_replicas=False) as cluster:
         await cluster.nodes[0].objects["it"].deposit(100)
         assert await roll_out(cluster, lambda node: node.objects["it"].deposit(5)) == 1
 
@@ -109,7 +108,7 @@ async def test_a_changed_command_of_an_object_stops_the_rollout_at_its_first_nod
 
 
 async def test_a_changed_state_machine_stops_the_rollout_and_the_report_says_who_is_alone(tmp_path):
-    async with Cluster(3, builds(Till, Till, Till, Inflating), data_dir=tmp_path) as cluster:
+    async with Cluster(3, builds(Till, Till, Till, Inflating), data_dir=tmp_path, check_replicas=False) as cluster:
         await cluster.nodes[0].propose(b"100")
         assert await roll_out(cluster, lambda node: node.propose(b"5")) == 1
         one, two, _ = cluster.nodes
@@ -124,7 +123,7 @@ async def test_a_changed_state_machine_stops_the_rollout_and_the_report_says_who
 
 
 async def test_a_client_moves_to_the_majority_with_its_lock():
-    async with Cluster(3, builds(Inflating, Till)) as cluster:
+    async with Cluster(3, builds(Inflating, Till), check_replicas=False) as cluster:
         one = cluster.nodes[0]
         async with cluster.connect([one.address]) as client, client.lock("kept") as grant:
             await client.propose(b"5")
@@ -139,7 +138,7 @@ async def test_a_client_moves_to_the_majority_with_its_lock():
 
 async def test_a_higher_priority_does_not_bring_the_leadership_back(monkeypatch):
     monkeypatch.setattr(_cluster, "Node", lambda **it: aioraft.Node(**it, priority=9 if it["id"] == 1 else 1))
-    async with Cluster(3, builds(Inflating, Till)) as cluster:
+    async with Cluster(3, builds(Inflating, Till), check_replicas=False) as cluster:
         one = cluster.nodes[0]
         await one.propose(b"5")
         await until(lambda: one.status().leader in (2, 3), "the transfer")
@@ -151,7 +150,7 @@ async def test_a_higher_priority_does_not_bring_the_leadership_back(monkeypatch)
 
 
 async def test_a_diverged_node_does_not_lead_while_a_peer_is_down():
-    async with Cluster(3, builds(Inflating, Till)) as cluster:
+    async with Cluster(3, builds(Inflating, Till), check_replicas=False) as cluster:
         one, two, three = cluster.nodes
         await one.propose(b"5")
         await until_quarantined(one)
@@ -162,7 +161,7 @@ async def test_a_diverged_node_does_not_lead_while_a_peer_is_down():
 
 
 async def test_two_voters_do_not_take_most_members_out_of_service():
-    async with Cluster(3, builds(Till, Inflating, Inflating, Till)) as cluster:
+    async with Cluster(3, builds(Till, Inflating, Inflating, Till), check_replicas=False) as cluster:
         for _ in range(2):
             await (await cluster.add()).ready()
         await cluster.nodes[0].propose(b"0")
@@ -178,7 +177,7 @@ async def test_two_voters_do_not_take_most_members_out_of_service():
 
 async def test_changed_rows_make_a_node_unready(tmp_path):
     kind = type("Unchecked", (Statements,), {"comparable_state": lambda _: None})
-    async with Cluster(3, kind, data_dir=tmp_path, config=aioraft.Config()) as cluster:
+    async with Cluster(3, kind, data_dir=tmp_path, config=aioraft.Config(), check_replicas=False) as cluster:
         await cluster.nodes[0].propose(sql("INSERT INTO shelf (name) VALUES ('right')"))
         await cluster.wait_agreement()
         tamper(tmp_path / "node-2", "UPDATE shelf SET name = 'wrong'")
@@ -187,7 +186,7 @@ async def test_changed_rows_make_a_node_unready(tmp_path):
 
 
 async def test_a_diverged_group_affects_only_that_group():
-    async with Cluster(3, Till) as cluster:
+    async with Cluster(3, Till, check_replicas=False) as cluster:
         kinds = [node.groups("tills", Inflating if node.id == 1 else Till) for node in cluster.nodes]
         bad = [await tills.open("a") for tills in kinds]
         good = [await tills.open("b") for tills in kinds]
@@ -244,7 +243,7 @@ async def write_and_check_all_serve(cluster):
 async def test_a_build_that_only_changes_the_digest_rolls_out(old, new, tmp_path, monkeypatch):
     # That check of the fixtures takes two closures over builtin functions for the same build.
     monkeypatch.setattr(SnapshotCheck, "begin", lambda *_: None)
-    async with Cluster(3, builds(old, old, old, new), data_dir=tmp_path) as cluster:
+    async with Cluster(3, builds(old, old, old, new), data_dir=tmp_path, check_replicas=False) as cluster:
         await cluster.nodes[0].propose(b"1")  # both methods give the same digest for this total
         for number in 1, 2, 3:
             await cluster.wait_agreement()
@@ -259,7 +258,7 @@ async def test_a_build_that_only_changes_the_digest_rolls_out(old, new, tmp_path
 
 @DIGEST_CHANGES
 async def test_such_a_build_also_rolls_out_by_replacing_the_members(old, new):
-    async with Cluster(3, builds(old, old, old, new)) as cluster:
+    async with Cluster(3, builds(old, old, old, new), check_replicas=False) as cluster:
         await write_and_check_all_serve(cluster)
         for number in 1, 2:
             added = await cluster.add()
@@ -278,7 +277,7 @@ async def test_a_result_proves_a_difference_of_digests_from_other_methods():
     class Shown(Till):
         apply = Kept.apply
 
-    async with Cluster(3, builds(Both, Shown)) as cluster:
+    async with Cluster(3, builds(Both, Shown), check_replicas=False) as cluster:
         while not cluster.nodes[0]._copy("a test").quarantine.reason:
             await cluster.nodes[1].propose(b"1")
             await asyncio.sleep(1)
@@ -290,7 +289,7 @@ async def test_a_result_alone_is_only_reported():
             super().apply(entry)
             return "done"
 
-    async with Cluster(3, builds(Verbose, Till)) as cluster:
+    async with Cluster(3, builds(Verbose, Till), check_replicas=False) as cluster:
         for _ in range(COMPARED_S):
             await cluster.nodes[0].propose(b"1")
             await asyncio.sleep(1)
@@ -316,7 +315,9 @@ async def test_a_migration_whose_replicas_converge_later_quarantines_nobody(tmp_
 
     old = account(1)
     kinds = builds(old, old, old, migrated())
-    async with Cluster(3, lambda: Objects({"it": kinds()}), data_dir=tmp_path, config=aioraft.Config()) as cluster:
+    async with Cluster(
+        3, lambda: Objects({"it": kinds()}), data_dir=tmp_path, config=aioraft.Config(), check_replicas=False
+    ) as cluster:
         for number in 1, 2, 3:
             await cluster.nodes[0].objects["it"].deposit(100)
             await cluster.wait_agreement()

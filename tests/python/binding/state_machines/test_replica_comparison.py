@@ -109,7 +109,6 @@ CASES: list[tuple[Callable[[], Any], Callable[[], Any], Callable[[aioraft.Node[A
 
 
 @pytest.mark.parametrize(("make", "make_other", "change", "part"), CASES)
-@pytest.mark.filterwarnings("ignore::aioraft.DivergenceWarning")
 async def test_all_nodes_report_a_replica_whose_state_differs(
     make: Callable[[], Any],
     make_other: Callable[[], Any],
@@ -117,7 +116,7 @@ async def test_all_nodes_report_a_replica_whose_state_differs(
     part: str,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with Cluster(3, builds(make, make, make_other)) as cluster:
+    async with Cluster(3, builds(make, make, make_other), check_replicas=False) as cluster:
         one, two, three = cluster.nodes
 
         while not all(node.status().difference for node in cluster.nodes):
@@ -222,11 +221,10 @@ async def test_the_state_is_compared_once_in_each_period(monkeypatch: pytest.Mon
 
 
 @pytest.mark.real_time
-@pytest.mark.filterwarnings("ignore::aioraft.DivergenceWarning")
 async def test_state_mutated_in_place_on_one_node_is_reported_as_a_difference(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    async with Cluster(3, lambda: Objects({"it": Limits()})) as cluster:
+    async with Cluster(3, lambda: Objects({"it": Limits()}), check_replicas=False) as cluster:
         everywhere = [Limits.on(node, "it") for node in cluster.nodes]
         await everywhere[0].touch()
         everywhere[1].by_name["ann"] = 5

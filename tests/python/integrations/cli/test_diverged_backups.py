@@ -13,7 +13,7 @@ from tests.support.deployments import builds
 from tests.support.machines import Kept
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.slow, pytest.mark.filterwarnings("ignore::aioraft.DivergenceWarning")]
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 
 
 def till(factor):
@@ -51,7 +51,7 @@ def total_in(file):
 
 async def test_a_backup_has_the_majoritys_state_unless_it_is_stale(run, tmp_path):
     file = tmp_path / "nightly.backup"
-    async with Cluster(3, builds(till(100), till(1))) as cluster:
+    async with Cluster(3, builds(till(100), till(1)), check_replicas=False) as cluster:
         await cluster.nodes[0].propose(b"5")
         await compare(cluster.nodes, cluster.nodes, "which agree", "from a majority", "from a majority")
         for node in cluster.nodes:
@@ -63,7 +63,7 @@ async def test_a_backup_has_the_majoritys_state_unless_it_is_stale(run, tmp_path
 
 async def test_without_a_majority_a_backup_says_so_and_keeps_the_old_file(run, tmp_path):
     file = tmp_path / "nightly.backup"
-    async with Cluster(3, builds(till(1), till(2), till(3))) as cluster:
+    async with Cluster(3, builds(till(1), till(2), till(3)), check_replicas=False) as cluster:
         await run(cluster.nodes[0], "backup", str(file))
         await cluster.nodes[0].propose(b"5")
         await compare(cluster.nodes, cluster.nodes, *["no majority"] * 3)
@@ -74,7 +74,7 @@ async def test_without_a_majority_a_backup_says_so_and_keeps_the_old_file(run, t
 
 
 async def test_an_export_takes_each_log_from_its_own_majority(run):
-    async with Cluster(3, lambda: Objects({"it": Dict[int]()})) as cluster:
+    async with Cluster(3, lambda: Objects({"it": Dict[int]()}), check_replicas=False) as cluster:
         groups = [await node.groups("shops", Dict[int]).open("ann") for node in cluster.nodes]
         await cluster.nodes[0].objects["it"].put("a", 1)
         await groups[0].state.put("b", 2)

@@ -20,7 +20,6 @@ pytestmark = [
     pytest.mark.asyncio,
     pytest.mark.virtual,
     pytest.mark.slow,
-    pytest.mark.filterwarnings("ignore::aioraft.DivergenceWarning"),
 ]
 
 SCHEMA = {"1": "CREATE TABLE bill (amount INTEGER CHECK (amount < 100))"}
@@ -39,7 +38,7 @@ OLD, NEW, NEWEST = map(on_release, (40, 50, 60))
 
 @contextlib.asynccontextmanager
 async def started(tmp_path, *kinds):
-    async with Cluster(3, builds(*kinds), data_dir=tmp_path, config=aioraft.Config()) as cluster:
+    async with Cluster(3, builds(*kinds), data_dir=tmp_path, config=aioraft.Config(), check_replicas=False) as cluster:
         await connect(cluster.nodes[0], migrations=SCHEMA).migrate()
         yield cluster
 

@@ -3,7 +3,9 @@
 import asyncio
 import collections
 import contextlib
+import datetime
 import functools
+import gzip
 import itertools
 import json
 import logging
@@ -11,6 +13,7 @@ import math
 import pickle
 import random
 import threading
+import time
 import uuid
 from unittest import mock
 
@@ -67,9 +70,9 @@ async def use(calls):
 
 
 def run(factory=None, test=None, **settings):
-    """Run a test on a cluster as the fixture does, and return the checks for its teardown."""
+    """Run a test on a cluster as the fixture does, and return the function that runs its teardown's checks."""
     cluster = Cluster(3, factory, **settings)
-    checks = cluster._aioraft_begin_checks()
+    checks = cluster._aioraft_defer_findings()
 
     async def body():
         async with cluster:
@@ -79,14 +82,14 @@ def run(factory=None, test=None, **settings):
     return checks
 
 
-def finding(*args, **settings):
-    [found] = run(*args, **settings).findings()
-    assert not found.is_note, found.text
+def finding(*args, is_proven=True, **settings):
+    [found] = run(*args, **settings)()
+    assert (found.is_note, found.is_proven) == (False, is_proven), found.text
     return found.text
 
 
 def note(*args, **settings):
-    [found] = run(*args, **settings).findings()
+    [found] = run(*args, **settings)()
     assert found.is_note, found.text
     return found.text
 
@@ -178,7 +181,7 @@ def test_state_that_the_instances_share_is_named():
         def query(self, question):
             return len(self.sold)
 
-    assert "share Shared.sold" in finding(Shared)
+    assert "share Shared.sold" in finding(Shared, is_proven=False)
 
 
 def test_a_class_attribute_is_found_even_if_the_test_has_filled_it_already():
@@ -191,7 +194,7 @@ def test_a_class_attribute_is_found_even_if_the_test_has_filled_it_already():
         def query(self, question):
             return question.decode() in self.seen
 
-    assert "share Shared.seen" in finding(Shared)
+    assert "share Shared.seen" in finding(Shared, is_proven=False)
 
 
 def test_a_class_attribute_is_named_as_the_cause_of_different_results():
@@ -215,7 +218,54 @@ def test_constants_and_caches_in_a_class_are_correct():
         def query(self, question):
             return self.prices.get(question.decode()), self.lengths.get(question.decode(), len(question))
 
-    assert run(Tables).findings() == []
+    assert run(Tables)() == []
+
+
+# Clocks on which the replicas of a test agree
+
+COARSE_CLOCKS = {
+    "seconds": lambda: int(time.time()),
+    "date": lambda: datetime.date.today().isoformat(),
+    "minute": lambda: datetime.datetime.now().minute,
+    "year": lambda: datetime.datetime.now(datetime.UTC).year,
+    "weekday": lambda: time.strftime("%A"),
+    "uptime": lambda: int(time.monotonic() / 3600),
+}
+
+
+@pytest.mark.parametrize("clock", COARSE_CLOCKS)
+def test_a_saved_attribute_from_a_coarse_clock_is_named(clock):
+    class Stamped(Stock):
+        saved = ("sold_at",)
+        sold_at = None
+
+        def note(self, item, change):
+            self.sold_at = COARSE_CLOCKS[clock]()
+
+    assert "Stamped.sold_at is" in finding(Stamped)
+
+
+def test_a_result_that_depends_on_whether_a_period_is_over_is_found():
+    class Lease(Stock):
+        until = 0.0
+
+        def note(self, item, change):
+            if is_free := time.time() >= self.until:
+                self.until = time.time() + 3600
+            return is_free
+
+    assert "depends on the local clock" in finding(Lease)
+
+
+@pytest.mark.slow
+def test_a_date_in_a_database_is_found():
+    class Ledger(SQLiteStateMachine):
+        schema = {1: "CREATE TABLE sales (day)"}  # noqa: RUF012
+
+        def apply(self, entry):
+            self.db.execute("INSERT INTO sales VALUES (?)", [datetime.date.today().isoformat()])
+
+    assert "depends on the local clock" in finding(Ledger, lambda cluster: cluster.nodes[0].propose(b""))
 
 
 # Snapshots that lose something
@@ -312,6 +362,43 @@ def test_an_attribute_that_a_restore_gets_wrong_is_named(kind):
     assert f"{kind.__name__}.extra" in finding(kind)
 
 
+def test_a_cluster_without_the_fixture_fails_for_a_lost_attribute():
+    async def test():
+        async with Cluster(3, OmitsField) as cluster:
+            await use(cluster.nodes[0])
+
+    with pytest.raises(AssertionError, match=r"OmitsField\.extra is"):
+        run_in_virtual_time(test, {})
+
+
+def test_a_restore_that_appends_is_found():
+    class Appends(Stock):
+        saved = ("sold",)
+
+        def begin(self):
+            self.sold = []
+
+        def note(self, item, change):
+            self.sold.append(item)
+
+        def restore(self, data):
+            self.items = json.loads(data)["items"]
+            self.sold += json.loads(data)["sold"]
+
+    assert "Appends.sold" in finding(Appends)
+
+
+def test_another_order_of_an_answer_after_a_restore_is_no_proof():
+    class Sorts(Stock):
+        def query(self, question):
+            return list(self.items)
+
+        def snapshot(self):
+            return json.dumps({"items": self.items}, sort_keys=True).encode()
+
+    assert "the order of the answer" in finding(Sorts, is_proven=False)
+
+
 def test_a_restore_that_merges_is_found():
     class Merges(Stock):
         def restore(self, data):
@@ -343,7 +430,7 @@ def test_a_snapshot_that_raises_is_reported_with_its_line():
         def note(self, item, change):
             self.seen = {item}
 
-    text = finding(Sets)
+    text = finding(Sets, is_proven=False)
     assert "snapshot() raised TypeError" in text
     assert "test_cluster_checks.py:" in text
 
@@ -389,7 +476,7 @@ def test_a_local_attribute_that_load_does_not_rebuild_is_named(test):
 
 
 def test_a_local_attribute_that_load_rebuilds_is_correct():
-    assert run(test=use_names, objects={"names": SavedNames()}).findings() == []
+    assert run(test=use_names, objects={"names": SavedNames()})() == []
 
 
 def test_new_instances_are_upgraded_as_the_replicas_were():
@@ -487,6 +574,31 @@ class OddAttributes(Stock):
         self.helpers = [threading.Lock(), asyncio.Event(), logging.getLogger(), mock.Mock(), 1 << 20_000]
 
 
+class Gzipped(Stock):
+    def snapshot(self):
+        return gzip.compress(super().snapshot(), mtime=random.getrandbits(31))
+
+    def restore(self, data):
+        super().restore(gzip.decompress(data))
+
+
+class NotesItsLastCommand(Stock):
+    last_applied_at = 0
+
+    def note(self, item, change):
+        self.last_applied_at = int(time.time())
+
+
+class ReportsCacheMisses(Cache):
+    misses = 0
+
+    def query(self, question):
+        if question == b"pin":
+            return self.misses
+        self.misses += question.decode() not in self.extra
+        return super().query(question)
+
+
 class ReturnsItsState(Stock):
     def note(self, item, change):
         return self.items
@@ -504,11 +616,14 @@ class ReturnsItsState(Stock):
         CountsRestores,
         RandomAnswers,
         OddAttributes,
+        Gzipped,
+        NotesItsLastCommand,
+        ReportsCacheMisses,
         ReturnsItsState,
     ],
 )
 def test_a_correct_state_machine_has_no_finding(kind):
-    assert run(kind).findings() == []
+    assert run(kind)() == []
 
 
 def test_a_pickled_cache_is_correct_even_if_its_statistics_happen_to_be_equal():
@@ -524,7 +639,7 @@ def test_a_pickled_cache_is_correct_even_if_its_statistics_happen_to_be_equal():
         for node, item in zip(cluster.nodes, [b"nut", b"bolt", b"pin"], strict=True):
             await node.query(item)
 
-    assert run(Counted, test).findings() == []
+    assert run(Counted, test)() == []
 
 
 def test_a_result_that_is_a_part_of_the_state_does_not_depend_on_the_batches():
@@ -532,7 +647,7 @@ def test_a_result_that_is_a_part_of_the_state_does_not_depend_on_the_batches():
         with cluster.pause_loop(3):
             await use(cluster.nodes[0])
 
-    assert run(ReturnsItsState, test, objects={}).findings() == []
+    assert run(ReturnsItsState, test, objects={})() == []
 
 
 def test_an_answer_that_depends_on_the_node_is_no_finding():
@@ -545,7 +660,7 @@ def test_an_answer_that_depends_on_the_node_is_no_finding():
         def query(self, question):
             return self.number
 
-    assert run(Numbered).findings() == []
+    assert run(Numbered)() == []
 
 
 def test_crashed_restarted_and_partitioned_nodes_are_no_finding(tmp_path):
@@ -559,7 +674,7 @@ def test_crashed_restarted_and_partitioned_nodes_are_no_finding(tmp_path):
         cluster.isolate(3)
         await use(cluster.nodes[0])
 
-    assert run(HarmlessTuple, test, data_dir=tmp_path).findings() == []
+    assert run(HarmlessTuple, test, data_dir=tmp_path)() == []
 
 
 # What the checks must not disturb
@@ -574,7 +689,7 @@ def test_no_method_of_the_application_is_called_again_before_the_teardown():
         ]
         checks = run(Stock)
         assert [spy.call_count for spy in spies] == [3, 3 * len(CHANGES), len(CHANGES), 0, 0]
-        checks.findings()
+        checks()
         assert spies[-1].called
 
 
@@ -582,12 +697,12 @@ def test_the_teardown_leaves_the_replicas_as_they_were():
     made = []
     checks = run(lambda: made.append(PickledCache()) or made[-1])
     before = [pickle.dumps(machine) for machine in made]
-    checks.findings()
+    checks()
     assert [pickle.dumps(machine) for machine in made[:3]] == before
 
 
 @pytest.mark.slow
-def test_a_durable_state_machine_is_compared_by_its_results_only():
+def test_a_durable_state_machine_is_compared_by_its_results():
     class Ledger(SQLiteStateMachine):
         schema = {1: "CREATE TABLE stock (item)"}  # noqa: RUF012
 
@@ -597,10 +712,8 @@ def test_a_durable_state_machine_is_compared_by_its_results_only():
         def query(self, question):
             return 0
 
-    factory = mock.Mock(side_effect=Ledger)
-    assert "the result is" in finding(lambda: factory())
-    assert run(lambda: factory(), lambda cluster: cluster.nodes[0].propose(b"")).findings() == []
-    assert factory.call_count == 6
+    assert "the result is" in finding(Ledger)
+    assert run(Ledger, lambda cluster: cluster.nodes[0].propose(b""))() == []
 
 
 def test_a_finite_factory_leads_to_a_note():
@@ -653,11 +766,18 @@ def reordering(attribute):
 
 
 def test_a_query_that_reorders_the_state_is_found():
-    assert "the order of Reorders.items is" in finding(reordering("items"))
+    assert "the order of Reorders.items is" in finding(reordering("items"), is_proven=False)
 
 
 def test_a_query_that_reorders_a_saved_cache_is_not_reported():
-    assert run(reordering("recent")).findings() == []
+    assert run(reordering("recent"))() == []
+
+
+def test_a_mock_of_datetime_leads_to_a_note():
+    checks = run(Stock)
+    with mock.patch("datetime.datetime"):
+        [found] = checks()
+    assert found.is_note
 
 
 def test_a_large_state_leads_to_a_note():
@@ -691,7 +811,7 @@ def test_a_restore_that_needs_what_the_test_has_set_leads_to_a_note():
 
 
 def test_a_new_instance_that_blocks_leads_to_a_note(monkeypatch):
-    monkeypatch.setattr("aioraft.testing._cluster_checks._isolation._TIMEOUT_S", 0.01)
+    monkeypatch.setattr("aioraft.testing._experiments._isolation._TIMEOUT_S", 0.01)
     gate = threading.Event()
 
     class Gated(Stock):
@@ -728,5 +848,5 @@ def test_the_fixture_reports_even_a_cluster_that_was_left_open(pytester):
         """
     )
     result = pytester.runpytest_subprocess("-p", "no:asyncio", "-p", "no:cacheprovider", "-W", "error")
-    result.assert_outcomes(passed=1)
-    result.stdout.fnmatch_lines(["*aioraft findings*", "*Receipts: The replicas disagree on entry*b'order'*"])
+    result.assert_outcomes(passed=1, errors=1)
+    result.stdout.fnmatch_lines(["*ERROR at teardown*", "*Receipts: The replicas disagree on entry*b'order'*"])

@@ -33,36 +33,40 @@ async def run(cluster, *, in_group=False):
 
 
 @pytest.mark.parametrize("objects", [None, {"hits": Counter()}])
-async def test_diverged_replicas_cause_a_warning_even_if_the_followers_lag(objects):
-    with pytest.warns(aioraft.DivergenceWarning, match="40 on node 1, 20 on node 2, 10 on node 3") as caught:
+async def test_diverged_replicas_fail_the_test_even_if_the_followers_lag(objects):
+    with pytest.raises(AssertionError, match="40 on node 1, 20 on node 2, 10 on node 3"):
         await run(Cluster(3, machines(4, 2, 1), objects=objects))
-    assert caught[0].filename == __file__
-    assert not issubclass(aioraft.DivergenceWarning, aioraft.UsageWarning)
 
 
-async def test_a_group_is_compared_and_the_cluster_closes_if_the_warning_is_an_error():
+async def test_a_test_can_say_that_it_makes_replicas_diverge():
+    kind = type("Whole", (machines(4, 2, 1),), {"comparable_state": lambda self: b"%d" % self.state_digest()})
+    async with Cluster(3, kind, check_replicas=False) as cluster:
+        await cluster.nodes[0].propose(b"10")
+        await cluster.wait_agreement()
+
+
+async def test_a_group_is_compared_and_the_cluster_closes_despite_the_failure():
     cluster = Cluster(3, groups={"shops": machines(4, 2, 1)})
-    with pytest.raises(aioraft.DivergenceWarning, match="shops"):
+    with pytest.raises(AssertionError, match="shops"):
         await run(cluster, in_group=True)
     assert not cluster.is_open
 
 
 @pytest.mark.parametrize("digest", [str, lambda _: None, lambda _: object(), lambda _: 1 / 0])
-async def test_equal_lagging_or_incomparable_replicas_cause_no_warning(digest, recwarn):
+async def test_equal_lagging_or_incomparable_replicas_pass(digest):
     async with Cluster(3, machines(1, digest=digest)) as cluster:
         cluster.isolate(3)
         await cluster.nodes[0].propose(b"10")
-    assert not recwarn
 
 
 async def test_comparable_state_includes_the_last_proposal_too():
     kind = type("Whole", (machines(4, 2, 2),), {"comparable_state": lambda self: b"%d" % self.state_digest()})
-    with pytest.raises(AssertionError, match="comparable_state"):
+    with pytest.raises(AssertionError, match=r"(?s)comparable_state.*Whole\.factor is 4"):
         await run(Cluster(3, kind))
 
 
-async def test_the_warning_names_the_attribute():
-    with pytest.warns(aioraft.DivergenceWarning, match="Scaled.factor is 4 on node 1, but 2 on node 2"):
+async def test_the_failure_names_the_attribute():
+    with pytest.raises(AssertionError, match=r"Scaled\.factor is 4 on node 1, but 2 on node 2"):
         await run(Cluster(3, machines(4, 2, 1)))
 
 
@@ -90,23 +94,22 @@ async def renew(cluster, attribute):
 
 
 @pytest.mark.parametrize(("attribute", "place"), [("token", r"token"), ("tokens", r"tokens\['ada'\]")])
-async def test_diverged_objects_cause_a_warning_that_names_the_field(attribute, place):
-    with pytest.warns(aioraft.DivergenceWarning, match=rf"objects\['login'\].{place} is '\w+' on node 1"):
+async def test_diverged_objects_cause_a_failure_that_names_the_field(attribute, place):
+    with pytest.raises(AssertionError, match=rf"objects\['login'\].{place} is '\w+' on node 1"):
         await renew(Cluster(3, objects={"login": Login()}), attribute)
 
 
-async def test_with_the_fixture_the_warning_names_the_entry_and_is_the_only_report(raft_cluster):
-    with pytest.warns(aioraft.DivergenceWarning, match=r"first differed after entry \d+, login.renew"):
+async def test_with_the_fixture_the_failure_names_the_entry_and_is_the_only_report(raft_cluster):
+    with pytest.raises(AssertionError, match=r"first differed after entry \d+, login.renew"):
         await renew(raft_cluster(3, objects={"login": Login()}), "token")
 
 
-async def test_diverged_objects_of_a_group_cause_a_warning():
-    with pytest.warns(aioraft.DivergenceWarning, match=r"(?s)logins.*token is"):
+async def test_diverged_objects_of_a_group_fail_the_test():
+    with pytest.raises(AssertionError, match=r"(?s)logins.*token is"):
         async with Cluster(3, groups={"logins": Login}) as cluster:
             await (await cluster.groups(1, "logins").open("one")).state.renew("token")
 
 
 @pytest.mark.parametrize("attribute", ["trace", "order"])
-async def test_local_attributes_and_the_order_of_a_dict_cause_no_warning(attribute, recwarn):
+async def test_local_attributes_and_the_order_of_a_dict_may_differ(attribute):
     await renew(Cluster(3, objects={"login": Login()}), attribute)
-    assert not recwarn

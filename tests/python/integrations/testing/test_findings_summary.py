@@ -3,15 +3,18 @@
 import pytest
 
 CONFTEST = """
+    from unittest import mock
+
     import pytest
 
+    from aioraft.testing import Simulation
     from aioraft.testing._findings import Finding
 
     @pytest.fixture
     def report(raft_simulation):
-        def report(text, is_note=False):
-            simulation = raft_simulation(3, objects={}, command=[b""])
-            simulation._aioraft_findings_at_teardown = lambda: [Finding(text, is_note)]
+        def report(text, **kinds):
+            with mock.patch.object(Simulation, "_aioraft_findings_at_teardown", return_value=[Finding(text, **kinds)]):
+                raft_simulation(3, objects={}, command=[b""])
 
         return report
 """
@@ -29,7 +32,7 @@ def run(pytester):
     return run
 
 
-def test_a_finding_is_listed_and_fails_nothing(run):
+def test_an_uncertain_finding_is_listed_and_fails_nothing(run):
     result = run("def test_one(report): report('stock is lost')")
     result.assert_outcomes(passed=1, warnings=0)
     result.stdout.fnmatch_lines(
@@ -47,22 +50,10 @@ def test_raft_strict_fails_a_test_for_a_finding_but_not_for_a_note(run):
     result.stdout.fnmatch_lines(["*ERROR at teardown of test_bug*", "E * stock is lost"])
 
 
-@pytest.mark.parametrize(("is_strict", "failed"), [(False, 0), (True, 1)])
-def test_raft_strict_fails_a_test_for_a_divergence_that_it_does_not_expect(pytester, is_strict, failed):
-    pytester.makepyfile("""
-        import warnings
-        import pytest
-        from aioraft import DivergenceWarning
-
-        def test_diverged():
-            warnings.warn("the replicas differ", DivergenceWarning)
-
-        def test_expected():
-            with pytest.warns(DivergenceWarning):
-                test_diverged()
-    """)
-    result = pytester.runpytest_inprocess("-p", "no:asyncio", "-ofilterwarnings=default", f"-oraft_strict={is_strict}")
-    result.assert_outcomes(passed=2 - failed, failed=failed)
+def test_a_proven_finding_fails_its_test_by_default(run):
+    result = run("def test_one(report): report('stock is lost', is_proven=True)")
+    result.assert_outcomes(passed=1, errors=1)
+    result.stdout.fnmatch_lines(["E * stock is lost", "E *check_replicas=False*"])
 
 
 def test_a_test_that_did_not_pass_has_no_findings(run):

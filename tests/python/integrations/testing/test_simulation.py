@@ -143,12 +143,9 @@ current_app = Proxy()
 
 @pytest.mark.slow
 def test_results_with_dates_and_mappings_in_any_order_are_equal() -> None:
-    simulation = Simulation(1, 3, Dated, command=changes)
-    simulation._logs = []
+    simulation = Simulation(QUICK_SEED, 3, Dated, command=changes)
     simulation.run()
-    outcomes = [line.split(" ", 4)[4] for line in simulation._logs[0].lines]
-    assert any(outcome.startswith("Sale(left=") for outcome in outcomes)
-    assert not any("Expected" in outcome or "Assertion" in outcome for outcome in outcomes)
+    assert simulation._aioraft_findings_at_teardown() == []  # it has raised no undeclared exception
 
 
 @pytest.mark.slow
@@ -222,9 +219,9 @@ def test_snapshots_may_come_in_chunks_or_from_a_callable() -> None:
 
 
 @pytest.mark.slow
-def test_a_machine_with_an_equality_of_its_own_is_compared_by_it() -> None:
+def test_a_snapshot_may_say_whether_its_state_machine_was_restored() -> None:
     class Pickled(Stock):
-        """Its snapshot's bytes depend on its history, but machines that compare equal behave alike."""
+        """Its snapshot's bytes depend on its history, but its behavior does not."""
 
         def __init__(self) -> None:
             super().__init__()
@@ -236,11 +233,6 @@ def test_a_machine_with_an_equality_of_its_own_is_compared_by_it() -> None:
 
         def snapshot(self) -> bytes:
             return json.dumps({"items": super().snapshot().decode(), "restored": self.restored}).encode()
-
-        def __eq__(self, other: object) -> bool:
-            return isinstance(other, Pickled) and self.items == other.items
-
-        __hash__ = None
 
     assert (run(Pickled).snapshots or 0) > 1
 
@@ -397,6 +389,11 @@ def test_a_state_that_depends_on_the_replica_is_found_by_its_snapshot() -> None:
     error = failure(Stamped)
     assert error.check == "replicas agree on the state"
     assert error.entry is not None
+    assert "Stamped.items[" in str(error)
+
+
+def test_the_attribute_behind_a_differing_result_is_named() -> None:
+    assert "Lease.until[0] is" in str(failure(Lease))
 
 
 @pytest.mark.slow
@@ -476,21 +473,6 @@ def test_a_snapshot_that_observes_later_entries_is_found() -> None:
             words = b"".join(data).decode().split()
             self.items = dict(zip(words[::2], map(int, words[1::2]), strict=True))
 
-    class Live(Stock):
-        def __init__(self) -> None:
-            super().__init__()
-            self.bytes = bytearray()
-
-        def apply(self, entry: aioraft.Entry) -> Any:
-            self.bytes += entry.data
-            return None
-
-        def snapshot(self) -> Any:
-            return memoryview(self.bytes.copy()) if not self.bytes else self.bytes
-
-        def restore(self, data: Any) -> None:
-            self.bytes = bytearray(data)
-
     class Iterates(Stock):
         def snapshot(self) -> Any:
             return (json.dumps(item).encode() for item in self.items.items())
@@ -498,7 +480,7 @@ def test_a_snapshot_that_observes_later_entries_is_found() -> None:
         def restore(self, data: Any) -> None:
             self.items = dict(json.loads(chunk) for chunk in data)
 
-    for kind in (Lazy, LazyChunks, Live, Iterates):
+    for kind in (Lazy, LazyChunks, Iterates):
         error = failure(kind)
         assert (kind, error.check) == (kind, "a snapshot does not observe later entries")
         assert error.entry is not None
@@ -531,14 +513,14 @@ def test_a_restore_that_does_not_bring_everything_back_is_found() -> None:
             return repr([*self.items.items(), id(self)]).encode()
 
     expected = {
-        Forgets: "apply is deterministic",  # the results after a restore differ
+        Forgets: "restore brings back what snapshot took",
         Merges: "restore brings back what snapshot took",
         Fails: "restore brings back what snapshot took",
         OtherBytes: "replicas agree on the state",
     }
     found = {kind: failure(kind) for kind in expected}
     assert {kind: error.check for kind, error in found.items()} == expected
-    assert "restored from a snapshot" in str(found[Forgets])
+    assert "Forgets.count is" in str(found[Forgets])
     assert "KeyError('items')" in str(found[Fails])
     with pytest.raises(aioraft.ConfigError, match="no restore"):
         failure(Never)

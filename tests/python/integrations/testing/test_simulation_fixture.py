@@ -1,4 +1,4 @@
-"""The pytest plugin: raft_simulation, its seeds, its second process, and what a failing test's report holds."""
+"""The pytest plugin: raft_simulation, its seeds, and what a failing test's report holds."""
 
 from __future__ import annotations
 
@@ -178,99 +178,6 @@ def test_the_command_that_repeats_a_failure_is_for_the_folder_where_pytest_was_s
     assert command.startswith("pytest test_it.py::test_rare --raft-seed ")
 
 
-# The second process, in which the plugin repeats a test with another hash seed and time zone
-
-
-@pytest.mark.slow
-@pytest.mark.once_each()
-@pytest.mark.parametrize("result", ['" ".join(set(WORDS))', 'hash("word")', "os.getpid()", "time.tzname[0]"])
-def test_results_that_depend_on_the_process_are_found_by_a_second_process(
-    pytester: pytest.Pytester, result: str
-) -> None:
-    test = f"""
-    import os
-
-    def test_words(raft_simulation):
-        class Words(Counter):  # not importable
-            def apply(self, entry):
-                return {result}
-
-        raft_simulation(3, Words, command=word).run(seconds=5)
-"""
-    outcome = run(pytester, test)
-    outcome.assert_outcomes(failed=1)
-    outcome.stdout.fnmatch_lines(
-        [
-            "*with seed * this does not hold: apply is deterministic*",
-            "*First diverging entry*",
-            "*another PYTHONHASHSEED and time zone*",
-        ]
-    )
-    run(pytester, test, "--raft-once").assert_outcomes(passed=1)
-
-
-@pytest.mark.nightly
-def test_a_state_that_agrees_in_one_process_only_is_found(pytester: pytest.Pytester) -> None:
-    test = """
-    class Joined(aioraft.StateMachine):
-        text = ""
-
-        def apply(self, entry):
-            self.text = " ".join(set(WORDS))
-
-        def snapshot(self):
-            return self.text.encode()
-
-        def restore(self, data):
-            self.text = data.decode()
-
-    def test_joined(raft_simulation):
-        raft_simulation(3, Joined, command=word).run(seconds=5)
-"""
-    outcome = run(pytester, test)
-    outcome.assert_outcomes(failed=1)
-    outcome.stdout.fnmatch_lines(["*this does not hold: replicas agree on the state*"])
-
-
-@pytest.mark.nightly
-def test_commands_that_the_seed_does_not_decide_are_found(pytester: pytest.Pytester) -> None:
-    test = """
-    def test_counter(raft_simulation):
-        raft_simulation(3, Counter, command=[word.encode() for word in set(WORDS)]).run(seconds=5)
-"""
-    outcome = run(pytester, test)
-    outcome.assert_outcomes(failed=1)
-    outcome.stdout.fnmatch_lines(["*this does not hold: the seed decides what the test does*"])
-
-
-@pytest.mark.nightly
-def test_a_failure_in_the_second_process_shows_its_output(pytester: pytest.Pytester) -> None:
-    test = """
-    import os
-
-    def test_counter(raft_simulation):
-        raft_simulation(3, Counter, command=word).run(seconds=5)
-        assert "AIORAFT_SIMULATION_LIVES" not in os.environ, "only here"
-"""
-    outcome = run(pytester, test)
-    outcome.assert_outcomes(failed=1)
-    outcome.stdout.fnmatch_lines(["*the test passes in another process*", "*only here*"])
-
-
-@pytest.mark.nightly
-def test_a_test_that_the_second_process_skips_passes_with_a_warning(pytester: pytest.Pytester) -> None:
-    pytester.makeconftest("def pytest_addoption(parser): parser.addoption('--runslow', action='store_true')")
-    test = """
-    def test_counter(raft_simulation, pytestconfig):
-        if not pytestconfig.option.runslow:
-            pytest.skip("slow")
-        raft_simulation(3, Counter, command=word).run(seconds=5)
-    """
-    result = run(pytester, test, "--runslow", "-Wdefault::UserWarning")
-    result.assert_outcomes(passed=1, warnings=1)
-    result.stdout.fnmatch_lines("*the second process skipped this test*")
-
-
 @pytest.mark.nightly
 def test_a_rerun_of_a_test_starts_afresh(pytester: pytest.Pytester) -> None:
     # Run each test twice and report only the second run, as pytest-rerunfailures does after a failure.
@@ -303,41 +210,6 @@ def test_a_rerun_of_a_test_starts_afresh(pytester: pytest.Pytester) -> None:
     result = run(pytester, test)
     result.assert_outcomes(failed=1, passed=1)
     result.stdout.fnmatch_lines(["*this does not hold: apply is deterministic*"])
-
-
-@pytest.mark.nightly
-def test_the_second_process_has_the_mode_of_asyncio_tests(pytester: pytest.Pytester) -> None:
-    pytester.makeini("[pytest]\naddopts = --asyncio-mode=auto")
-    test = """
-    async def test_counter(raft_simulation):
-        raft_simulation(3, Counter, command=word).run(seconds=5)
-"""
-    run(pytester, test).assert_outcomes(passed=1)
-
-
-@pytest.mark.nightly
-def test_many_seeds_share_a_single_second_process(pytester: pytest.Pytester) -> None:
-    test = """
-    import os, pathlib
-
-    def test_counter(raft_simulation):
-        raft_simulation(3, Counter, command=word).run(seconds=5)
-        if "AIORAFT_SIMULATION_LIVES" in os.environ:
-            with pathlib.Path("processes").open("a") as file:
-                file.write(os.environ["PYTHONHASHSEED"])
-"""
-    run(pytester, test, "--raft-seeds", "4").assert_outcomes(passed=4)
-    assert (pytester.path / "processes").read_text() in ("1", "2")
-
-
-@pytest.mark.slow
-def test_a_failure_that_is_expected_needs_no_second_process(pytester: pytest.Pytester) -> None:
-    test = """
-    def test_rare(raft_simulation):
-        with pytest.raises(aioraft.testing.SimulationError):
-            raft_simulation(3, Rare, command=word).run(seconds=300)
-"""
-    run(pytester, "    import aioraft.testing\n" + test).assert_outcomes(passed=1)
 
 
 SHOWN = blocks("docs/guide/testing.md", "python") + blocks("docs/reference/testing.md", "python")
@@ -414,57 +286,3 @@ def test_a_failure_shows_what_the_nodes_have_logged(pytester: pytest.Pytester) -
         result.stdout.fnmatch_lines(["*aioraft seed*", "raft_cluster(..., seed=77)"])
         said = [line for line in result.stdout.lines if "INFO" in line and "node 2 started" in line]
         assert len(said) == 1, options
-
-
-@pytest.mark.slow
-def test_the_second_process_leaves_the_files_of_the_first_alone(pytester: pytest.Pytester, monkeypatch) -> None:
-    test = """
-    import logging
-    import os
-
-    def test_first():
-        logging.getLogger("shop").warning("from the first test")
-
-    def test_counter(raft_simulation, tmp_path, request):
-        raft_simulation(3, Counter, command=word).run(seconds=5)
-        if "AIORAFT_SIMULATION_LIVES" in os.environ:
-            assert not request.config.option.xmlpath
-            assert "COVERAGE_PROCESS_START" not in os.environ
-            assert not tmp_path.is_relative_to(os.environ["PYTEST_DEBUG_TEMPROOT"])
-            assert not request.config.pluginmanager.has_plugin("lfplugin")
-    """
-    monkeypatch.setenv("COVERAGE_PROCESS_START", "")
-    pytester.makeini("[pytest]\nlog_file = tests.log")
-    pytester.makeconftest("def pytest_configure(config):\n    config.option.xmlpath = 'report.xml'")
-    run(pytester, test).assert_outcomes(passed=2)
-    assert "from the first test" in (pytester.path / "tests.log").read_text()
-
-
-@pytest.mark.slow
-def test_a_failure_beside_the_test_function_counts_as_nondeterminism_only_if_this_process_has_none(
-    pytester: pytest.Pytester,
-) -> None:
-    test = """
-    import os
-
-    @pytest.fixture
-    def broken():
-        yield
-        raise RuntimeError("in both")
-
-    def test_subtest(raft_simulation, subtests):
-        raft_simulation(3, Counter, command=word).run(seconds=5)
-        with subtests.test():
-            assert not "in both"
-
-    def test_teardown(raft_simulation, broken):
-        raft_simulation(3, Counter, command=word).run(seconds=5)
-
-    def test_only_there(raft_simulation, subtests):
-        raft_simulation(3, Counter, command=word).run(seconds=5)
-        with subtests.test():
-            assert "AIORAFT_SIMULATION_LIVES" not in os.environ
-    """
-    result = run(pytester, test, "-rN")
-    assert result.stdout.str().count("It passed in this process") == 1
-    result.stdout.fnmatch_lines(["*ERROR at teardown of test_only_there*", "*the test passes in another process*"])

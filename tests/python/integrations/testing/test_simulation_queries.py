@@ -90,11 +90,20 @@ class AddsMissingKey(Stock):
 
 
 @pytest.mark.slow
-def test_a_query_that_changes_the_snapshot_is_a_finding() -> None:
-    [finding] = findings_of(AddsMissingKey, query=[b"rivet"])
-    assert not finding.is_note
-    assert "b'rivet'" in finding.text
-    assert "AddsMissingKey.items is" in finding.text
+def test_a_query_that_changes_what_commands_use_is_an_error() -> None:
+    error = failure(AddsMissingKey, query=[b"rivet"])
+    assert error.check == "a query changes nothing"
+    assert "AddsMissingKey.items['rivet'] is" in str(error)
+
+
+@pytest.mark.slow
+def test_a_query_that_changes_a_saved_cache_is_only_a_finding() -> None:
+    class SavesItsCache(Stock):
+        def query(self, question: bytes) -> Any:
+            return self.extra.setdefault(question.decode(), len(question))
+
+    [finding] = findings_of(SavesItsCache, query=ITEMS)
+    assert (finding.is_note, "SavesItsCache.extra" in finding.text) == (False, True)
 
 
 def test_a_query_that_changes_the_digest_is_an_error() -> None:
@@ -167,7 +176,7 @@ def test_state_in_a_class_attribute_is_a_finding() -> None:
             return len(self.history)
 
     [finding] = findings_of(Shares, query=[b""])
-    assert "share state" in finding.text
+    assert "share Shares.history" in finding.text
 
 
 @pytest.mark.slow

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import gzip
+import io
 import json
 import pickle
+import random
+import threading
+import time
 import zlib
 from typing import Any
 
@@ -26,8 +31,6 @@ class Tuples(Stock):
 
 
 class Compressed(IntegerKeys):
-    """The simulation cannot read its snapshots."""
-
     def snapshot(self) -> bytes:
         return zlib.compress(super().snapshot())
 
@@ -35,9 +38,9 @@ class Compressed(IntegerKeys):
         super().restore(zlib.decompress(data))
 
 
-@pytest.mark.parametrize("machine", [IntegerKeys, Tuples])
+@pytest.mark.parametrize("machine", [IntegerKeys, Tuples, Compressed])
 def test_a_type_that_json_loses_is_found_with_its_attribute(machine: type[Stock]) -> None:
-    with pytest.raises(SimulationError, match=rf"{machine.__name__}\.extra is") as caught:
+    with pytest.raises(SimulationError, match=rf"{machine.__name__}\.extra\[.* is") as caught:
         simulate(machine)
     assert caught.value.check == "restore brings back what snapshot took"
 
@@ -47,24 +50,8 @@ def test_a_snapshot_that_fails_only_after_a_restore_is_blamed_on_the_restore() -
         def snapshot(self) -> bytes:
             return json.dumps([self.items, self.extra], sort_keys=True).encode()
 
-    with pytest.raises(SimulationError, match="restored one raised TypeError"):
+    with pytest.raises(SimulationError, match=r"(?s)does not bring back.*raised TypeError"):
         simulate(SortsKeys)
-
-
-def test_a_digest_proves_a_difference_in_any_format() -> None:
-    class Digested(Compressed):
-        def state_digest(self) -> int:
-            return len(self.extra)
-
-    with pytest.raises(SimulationError, match=r"state_digest\(\) differs"):
-        simulate(Digested)
-
-
-@pytest.mark.slow
-def test_a_difference_in_an_unknown_format_is_a_finding() -> None:
-    [finding] = findings_of(Compressed)
-    assert not finding.is_note
-    assert "Compressed.extra is" in finding.text
 
 
 class SameListTwice(aioraft.Replicated):
@@ -79,7 +66,7 @@ class SameListTwice(aioraft.Replicated):
 @pytest.mark.slow
 def test_a_field_of_an_object_is_named() -> None:
     commands = [SameListTwice.add.encode("numbers", number) for number in range(4)]
-    with pytest.raises(SimulationError, match=r"numbers\.lists is"):
+    with pytest.raises(SimulationError, match=r"objects\['numbers'\]\.lists"):
         simulate(objects={"numbers": SameListTwice()}, command=commands)
 
 
@@ -116,12 +103,64 @@ class OmitsZeros(Counted):
         self.items = dict(json.loads(data))
 
 
+class Gzipped(Stock):
+    """Has a lock, which cannot be compared, and a time in each snapshot."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lock = threading.Lock()
+
+    def snapshot(self) -> bytes:
+        return gzip.compress(super().snapshot(), mtime=random.getrandbits(31))
+
+    def restore(self, data: bytes) -> None:
+        super().restore(gzip.decompress(data))
+
+
+class Buffered(Stock):
+    """Only its snapshot shows what is in its buffer."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.buffer = io.StringIO()
+
+    def snapshot(self) -> bytes:
+        return gzip.compress(json.dumps([self.items, self.buffer.getvalue()]).encode(), mtime=time.time())
+
+    def restore(self, data: bytes) -> None:
+        self.items, text = json.loads(gzip.decompress(data))
+        self.buffer = io.StringIO(text)
+
+
+class ListsASet(Stock):
+    def __init__(self) -> None:
+        super().__init__()
+        self.seen: set[int] = set()
+
+    def note(self, item: str, change: int) -> None:
+        self.seen.add(change * 64)
+
+    def snapshot(self) -> bytes:
+        return json.dumps([self.items, list(self.seen)]).encode()
+
+    def restore(self, data: bytes) -> None:
+        self.items, seen = json.loads(data)
+        self.seen = set(seen)
+
+
+def test_a_divergence_that_only_the_bytes_show_is_found() -> None:
+    class Diverges(Buffered):
+        def note(self, item: str, change: int) -> None:
+            self.buffer.write(str(random.random()))
+
+    with pytest.raises(SimulationError, match="replicas agree on the state"):
+        simulate(Diverges)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("machine", [Pickled, OmitsZeros])
+@pytest.mark.parametrize("machine", [Pickled, OmitsZeros, Gzipped, Buffered, ListsASet])
 def test_unequal_bytes_of_equal_states_are_not_reported(machine: type[Stock]) -> None:
-    simulation = simulate(machine)
-    assert simulation._Simulation__findings._unequal_by_advice, "the snapshots never differed"
-    assert simulation._aioraft_findings_at_teardown() == []
+    assert findings_of(machine) == []
 
 
 @pytest.mark.slow
@@ -136,22 +175,6 @@ def test_an_attribute_with_countless_paths_does_not_stall_the_comparison() -> No
     assert findings_of(Tangled) == []
 
 
-@pytest.mark.slow
-def test_a_factory_that_is_used_up_gives_a_note() -> None:
-    is_used_up = False
-
-    def factory() -> Compressed:
-        if is_used_up:
-            raise StopIteration
-        return Compressed()
-
-    simulation = simulate(factory)
-    is_used_up = True
-    [note] = simulation._aioraft_findings_at_teardown()
-    assert note.is_note
-    assert "StopIteration" in note.text
-
-
 def test_a_result_that_differs_after_a_restore_names_the_omitted_field() -> None:
     class Numbered(Stock):
         number = 0
@@ -160,6 +183,6 @@ def test_a_result_that_differs_after_a_restore_names_the_omitted_field() -> None
             self.number += 1
             return self.number
 
-    with pytest.raises(SimulationError, match=r"(?s)Numbered\.number is.*does `snapshot` omit a field") as caught:
+    with pytest.raises(SimulationError, match=r"Numbered\.number is") as caught:
         simulate(Numbered)
-    assert caught.value.check == "apply is deterministic"
+    assert caught.value.check == "restore brings back what snapshot took"

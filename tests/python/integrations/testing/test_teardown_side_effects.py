@@ -85,7 +85,7 @@ def nothing_sent_yet():
 
 def checks_of(factory=None, around_command=contextlib.nullcontext, **settings):
     cluster = Cluster(3, factory, **settings)
-    checks = cluster._aioraft_begin_checks()
+    checks = cluster._aioraft_defer_findings()
 
     async def body():
         async with cluster:
@@ -106,12 +106,12 @@ def test_a_cluster_is_not_checked_once_its_mock_is_gone(name, scope):
             checks = checks_of(Announces)
     else:
         checks = checks_of(Announces, PATCHES[name])
-    [found] = checks.findings()
+    [found] = checks()
     assert (found.is_note, f"has patched {name}," in found.text, SENT) == (True, True, [])
 
 
 def test_the_mocks_of_an_object_count_too():
-    [found] = checks_of(objects={"shop": AnnouncingObject()}, around_command=PATCHES["post"]).findings()
+    [found] = checks_of(objects={"shop": AnnouncingObject()}, around_command=PATCHES["post"])()
     assert (found.is_note, SENT) == (True, [])
 
 
@@ -119,7 +119,7 @@ def test_a_cluster_is_checked_while_its_mock_is_in_place():
     with PATCHES["post"]() as post:
         checks = checks_of(Announces)
         calls = post.call_count
-        assert checks.findings() == []
+        assert checks() == []
     assert (post.call_count > calls, SENT) == (True, [])
 
 
@@ -161,5 +161,5 @@ def test_a_new_instance_that_would_use_the_network_leads_to_a_note(listener):
     switches = []
     checks = checks_of(calling_out(listener, lambda: switches))
     switches.append("on")
-    [found] = checks.findings()
+    [found] = checks()
     assert (found.is_note, "would use the network" in found.text) == (True, True)

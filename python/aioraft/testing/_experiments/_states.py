@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, TypeAlias
 
 from ..._binding._codec._values import decoder
-from ..._binding._state_machine import StateMachine
-from ...objects._classes._replicated import ClassSchema, Replicated
+from ..._binding._state_machine import StateMachine, _overrides, has_snapshot
+from ...objects._classes._replicated import ClassSchema, Replicated, tables_of
 from ...objects._replica._objects import Objects
 from ...objects._tables._table import Table
 from ._values import Difference, Freezer, Frozen, attributes_of, find_difference, package_of
@@ -47,6 +47,17 @@ def application_machine(machine: StateMachine[Any]) -> StateMachine[Any] | None:
     return machine._aioraft_own if isinstance(machine, Objects) else machine
 
 
+def own_machine(machine: StateMachine[Any]) -> StateMachine[Any]:
+    """Return the application's state machine, or `machine` if there are only objects."""
+    own = application_machine(machine)
+    return machine if own is None else own
+
+
+def can_be_compared(machine: StateMachine[Any]) -> bool:
+    """Whether a state machine has a method that returns its whole state."""
+    return has_snapshot(machine) or _overrides(machine, "comparable_state")
+
+
 def classes_of(machine: StateMachine[Any]) -> tuple[type, ...]:
     """Return the application's classes in a state. Replicas with other classes run different builds."""
     return tuple(type(owner) for owner in owners_by_label(machine).values())
@@ -62,13 +73,6 @@ def owners_by_label(machine: StateMachine[Any]) -> dict[str, object]:
     own = application_machine(machine)
     owners: dict[str, object] = {} if own is None else {type(own).__name__: own}
     return owners | {object_label(name): target for name, target in custom_objects(machine).items()}
-
-
-def has_local_state(machine: StateMachine[Any]) -> bool:
-    """Whether the application's code must restore anything: a state machine, or `Local` attributes of an object."""
-    schemas = [target._schema() for target in custom_objects(machine).values()]
-    has_local_names = any(name not in schema.state for schema in schemas for name in _declared_names(schema))
-    return has_local_names or application_machine(machine) is not None
 
 
 def object_label(name: str) -> str:
@@ -87,6 +91,16 @@ def list_attributes(machine: StateMachine[Any]) -> Iterator[Attribute]:
             yield Attribute(owner_label, name, value)
 
 
+def list_ready_made_attributes(machine: StateMachine[Any]) -> Iterator[Attribute]:
+    """Yield what the ready-made objects save."""
+    targets = machine._aioraft_declared.items() if isinstance(machine, Objects) else ()
+    for name, target in targets:
+        if not is_custom(target):
+            values = {field: getattr(target, field) for field in target._schema().fields} | tables_of(target)
+            for field, value in (values | {"save()": target.save()}).items():
+                yield Attribute(object_label(name), field, value)
+
+
 @functools.lru_cache(maxsize=256)
 def _declared_names(schema: ClassSchema) -> list[str]:
     """Return the replicated attributes of a class, and the `Local` ones that are not from a ready-made base class."""
@@ -96,6 +110,14 @@ def _declared_names(schema: ClassSchema) -> list[str]:
 def freeze_state(machine: StateMachine[Any], freezer: Freezer) -> State:
     """Return the frozen attributes of a state. Raises `TooLargeError`."""
     return {attribute.label: freeze_attribute(attribute.value, freezer) for attribute in list_attributes(machine)}
+
+
+def freeze_large_state(machine: StateMachine[Any]) -> State:
+    """Like `freeze_state`, with a placeholder for an attribute that is too large."""
+    return {
+        attribute.label: Freezer.for_large_values().or_placeholder(functools.partial(freeze_attribute, attribute.value))
+        for attribute in list_attributes(machine)
+    }
 
 
 def freeze_attribute(value: Any, freezer: Freezer) -> Frozen:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from ..._binding._state_machine import StateMachine
 from ..._core import Entry
 from ._behavior import Effect, Observation, find_effects, observe, without_noise
-from ._history import Question
+from ._calls import Question
 from ._instances import Instance, InstanceFactory
 from ._isolation import CheckSkipped
 from ._states import State, application_machine, classes_of, state_differences
@@ -37,22 +37,22 @@ class SharedStateCheck:
         self._factory = factory
         self._log = log
         self._questions = questions
-        self.bystander = factory.new()
-        self._before = observe(self.bystander, (), questions)
+        self._bystander = factory.new()
+        self._before = observe(self._bystander, (), questions)
 
     def finish(self) -> str | None:
         """Return a description of the shared state, if it has a visible effect. Raises `CheckSkipped`."""
-        after = observe(self.bystander, (), self._questions)
+        after = observe(self._bystander, (), self._questions)
         effects = find_effects(self._factory, self._before, after)
         if effects:
-            noise = find_effects(self._factory, after, observe(self.bystander, (), self._questions))
-            effects = without_noise(effects, noise, self.bystander)
+            noise = find_effects(self._factory, after, observe(self._bystander, (), self._questions))
+            effects = without_noise(effects, noise, self._bystander)
         return self._describe_change(effects[0]) if effects else self._describe_filled_class_attribute()
 
     def _describe_change(self, effect: Effect) -> str:
-        before = self.bystander.state() | _class_and_module_values(self.bystander.machine)
+        before = self._bystander.state() | _class_and_module_values(self._bystander.machine)
         self._factory.replayed(self._log)
-        changed = state_differences(before, self.bystander.state() | _class_and_module_values(self.bystander.machine))
+        changed = state_differences(before, self._bystander.state() | _class_and_module_values(self._bystander.machine))
         if not changed:
             raise CheckSkipped("the factory's instances share something, perhaps a file")
         return (
@@ -62,7 +62,7 @@ class SharedStateCheck:
 
     def _describe_filled_class_attribute(self) -> str | None:
         """Report a container that the test's commands have filled already, so that repeating them changes nothing."""
-        for name in _class_containers(self.bystander.machine) if self._questions else ():
+        for name in _class_containers(self._bystander.machine) if self._questions else ():
             unshared = self._factory.new()
             _give_empty_container(unshared, name)
             effects = self._changed_answers(unshared)
@@ -112,7 +112,7 @@ def _is_filled_by_commands(factory: InstanceFactory, log: Sequence[Entry], name:
     """Whether commands add to a class attribute. A table of constants stays empty."""
     instance = factory.new()
     container = _give_empty_container(instance, name)
-    instance.apply_all(log)
+    instance.replay(log)
     return bool(container)
 
 

@@ -15,11 +15,14 @@ import decimal
 import enum
 import fractions
 import functools
+import gc
 import io
+import ipaddress
 import itertools
 import mmap
 import pathlib
 import random
+import re
 import socket
 import subprocess
 import sys
@@ -29,11 +32,10 @@ import uuid
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from .._state_text import ADDRESS
-
 VALUES_MAX: Final = 5000
 """A state or a result with more values is too large to be compared."""
 
+_ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
 _BYTES_PER_VALUE: Final = 64
 _DEPTH_MAX: Final = 40
 _SHOWN_CHARACTERS_MAX: Final = 100
@@ -51,7 +53,12 @@ _SHOWN_BY_REPR: Final[Iterable[type]] = (
     datetime.timedelta,
     decimal.Decimal,
     fractions.Fraction,
+    ipaddress.IPv4Address,
+    ipaddress.IPv6Address,
+    ipaddress.IPv4Network,
+    ipaddress.IPv6Network,
     itertools.count,
+    re.Pattern,
     uuid.UUID,
 )
 _RESOURCES: Final[tuple[type, ...]] = (
@@ -68,8 +75,16 @@ _RESOURCES: Final[tuple[type, ...]] = (
 )
 _RESOURCE_PACKAGES: Final = frozenset({"dbm", "_dbm", "_gdbm", "shelve", "sqlite3", "tempfile"})
 """These are matched by name, because some builds of Python lack them."""
-_OPAQUE_PACKAGES: Final = frozenset({"aioraft", "_pytest", *sys.stdlib_module_names})
+_HELPER_PACKAGES: Final = frozenset(
+    {"_asyncio", "_pytest", "_thread", "aioraft", "asyncio", "functools", "logging", "threading", "unittest", "weakref"}
+)
+"""Their opaque objects, such as locks and loggers, hold no data that a snapshot would save."""
+_HELPER_TYPES: Final = (type, types.FunctionType, types.MethodType, types.BuiltinFunctionType, types.ModuleType)
 _PLAIN_HOLDERS: Final = (types.SimpleNamespace, collections.UserDict, collections.UserList, collections.ChainMap)
+_DICT_VALUES: Final = type({0: 0}.values())
+_DICT_SETS: Final = (type({0: 0}.keys()), type({0: 0}.items()))
+_TOO_LARGE: Final = "<too large to compare>"
+_LARGE_VALUES_MAX: Final = 200_000
 
 
 class Tree(NamedTuple):
@@ -96,7 +111,22 @@ class Freezer:
         self.budget = budget
         self.resource: str | None = None
         """The type of a file, socket or thread in the values so far, if they had any."""
+        self.has_seen_all = True
+        """False once a value may have had data that its frozen form lacks."""
         self._ancestors: list[int] = []
+
+    @classmethod
+    def for_large_values(cls) -> Freezer:
+        """Return a freezer whose budget only guards against a value that leads to the whole program."""
+        return cls(_LARGE_VALUES_MAX)
+
+    def or_placeholder(self, freeze: Callable[[Freezer], Frozen]) -> Frozen:
+        """Return what `freeze` does with this freezer, or a placeholder if the value is too large."""
+        try:
+            return freeze(self)
+        except TooLargeError:
+            self.has_seen_all = False
+            return _TOO_LARGE
 
     def freeze(self, value: Any) -> Frozen:
         """Return an immutable copy of `value`. Raises `TooLargeError`."""
@@ -131,6 +161,10 @@ class Freezer:
         base: Any = collections.OrderedDict if issubclass(type(value), collections.OrderedDict) else dict
         return self.mapping(type(value).__name__, base.items(value))
 
+    def _mapping_proxy(self, value: Any) -> Frozen:
+        [mapping] = gc.get_referents(value)
+        return self.freeze(mapping)
+
     def _sequence(self, value: Any, base: Any) -> Frozen:
         children = [(f"[{position}]", self.freeze(item)) for position, item in enumerate(base.__iter__(value))]
         return Tree(_SEQUENCE, type(value).__name__, tuple(children))
@@ -145,7 +179,7 @@ class Freezer:
 
     def _exception(self, error: BaseException) -> Frozen:
         arguments = ", ".join(_text(self.freeze(argument)) for argument in error.args)
-        return f"{type(error).__name__}({ADDRESS.sub('', arguments)})"
+        return f"{type(error).__name__}({_ADDRESS.sub('', arguments)})"
 
     def _object(self, value: object) -> Frozen:
         lazy = _cached_properties(class_of(value))  # only some replicas have computed them
@@ -153,12 +187,24 @@ class Freezer:
         children = [(f".{name}", self.freeze(attributes[name])) for name in sorted(attributes) if name not in lazy]
         return Tree(_OBJECT, type(value).__name__, tuple(children))
 
+    def _extension_object(self, value: object) -> Frozen:
+        """Freeze an object of a C extension, such as an array of numpy. Its `repr` may show only a part of it."""
+        if attributes_of(value):
+            return self._object(value)
+        self.has_seen_all = False
+        return _ADDRESS.sub("", repr(value))
+
     def _opaque(self, value: object) -> Frozen:
+        self.has_seen_all = False
+        return self._helper(value)
+
+    def _helper(self, value: object) -> Frozen:
         return f"<{type(value).__name__}>"
 
     def _resource(self, value: object) -> Frozen:
-        if value is not sys.stdout and value is not sys.stderr:
-            self.resource = type(value).__name__
+        if value is sys.stdout or value is sys.stderr:
+            return self._helper(value)
+        self.resource = type(value).__name__
         return self._opaque(value)
 
 
@@ -170,15 +216,17 @@ def _method_for(kind: Any) -> Callable[[Freezer, Any], Frozen]:
     for base, text_of in _SCALAR_TEXTS:
         if issubclass(kind, base):
             return functools.partial(_scalar, text_of)
-    for base in (list, tuple, collections.deque, array.array):
+    for base in (list, tuple, collections.deque, array.array, _DICT_VALUES):
         if issubclass(kind, base):
             return functools.partial(Freezer._sequence, base=base)
-    for base in (set, frozenset):
+    for base in (set, frozenset, *_DICT_SETS):
         if issubclass(kind, base):
             return functools.partial(Freezer._set, base=base)
     if issubclass(kind, dict):
         return Freezer._dict
-    if issubclass(kind, bytes | bytearray):
+    if kind is types.MappingProxyType:
+        return Freezer._mapping_proxy
+    if issubclass(kind, bytes | bytearray | memoryview):
         return Freezer._buffer
     if issubclass(kind, BaseException):
         return Freezer._exception
@@ -187,9 +235,12 @@ def _method_for(kind: Any) -> Callable[[Freezer, Any], Frozen]:
     if kind in _PLAIN_HOLDERS:
         return Freezer._object
     # A replicated object that another one refers to is compared under its own name.
-    if is_replicated or package in _OPAQUE_PACKAGES or issubclass(kind, type):
+    if is_replicated or package in _HELPER_PACKAGES or issubclass(kind, _HELPER_TYPES):
+        return Freezer._helper
+    if package in sys.stdlib_module_names:
         return Freezer._opaque
-    return Freezer._object
+    has_compiled_repr = type(kind.__repr__) is types.WrapperDescriptorType and kind.__repr__ is not object.__repr__
+    return Freezer._extension_object if has_compiled_repr else Freezer._object
 
 
 def _scalar(text_of: Callable[[Any], str], _: Freezer, value: object) -> str:
@@ -262,6 +313,8 @@ class Difference(NamedTuple):
     path: str
     one: str
     other: str
+    is_order_only: bool = False
+    """Whether both have the same items there."""
 
     def describe(self, one_place: str, other_place: str) -> str:
         """Return a clause such as "Stock.total is 1 on node 1, but 2 on node 2"."""
@@ -302,8 +355,17 @@ def _difference_of_children(path: str, one: Tree, other: Tree, *, exact: bool) -
         return Difference(path, *sides)
     for step in ours | theirs:
         if difference := find_difference(path + show(step), ours.get(step), theirs.get(step), exact=exact):
-            return difference
-    return Difference(f"the order of {path}", show(one), show(other)) if exact else None
+            is_reordered = one.family == _SEQUENCE and _sorted_items(one) == _sorted_items(other)
+            return _difference_in_order(path, one, other) if is_reordered and not exact else difference
+    return _difference_in_order(path, one, other) if exact else None
+
+
+def _sorted_items(sequence: Tree) -> list[str]:
+    return sorted(canonical_text(item) for _, item in sequence.children)
+
+
+def _difference_in_order(path: str, one: Tree, other: Tree) -> Difference:
+    return Difference(f"the order of {path}", show(one), show(other), is_order_only=True)
 
 
 def _are_equal_numbers(one: str, other: str) -> bool:
@@ -317,6 +379,20 @@ def show(value: Frozen | None) -> str:
     """Return a short text for a message."""
     text = "missing" if value is None else _text(value)
     return text if len(text) <= _SHOWN_CHARACTERS_MAX else f"{text[:_SHOWN_CHARACTERS_MAX]}..."
+
+
+def canonical_text(value: Frozen) -> str:
+    """Return the whole text of a value, without the order of its mappings and the types of its sequences."""
+    return _text(_canonical(value))
+
+
+def _canonical(value: Frozen) -> Frozen:
+    if isinstance(value, str):
+        return value
+    children = [(step, _canonical(child)) for step, child in value.children]
+    if value.family == _MAPPING:
+        children.sort(key=lambda child: child[0])
+    return Tree(value.family, value.type_name if value.family == _OBJECT else "", tuple(children))
 
 
 def _text(value: Frozen) -> str:

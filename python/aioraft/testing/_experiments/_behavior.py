@@ -5,18 +5,20 @@ Visible are the results of commands, the answers to queries, `state_digest`, and
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from ..._binding._state_machine import has_snapshot
 from ..._core import Entry
-from ._history import Question, describe_command
-from ._instances import Instance, InstanceFactory, Snapshot, SnapshotFailure
-from ._states import state_differences
+from ._calls import Question, describe_command
+from ._instances import Instance, InstanceFactory, SavedState, Snapshot, SnapshotFailure
+from ._saved_state import COMPARABLE_STATE, SNAPSHOT_BYTES, saved_differences
+from ._states import can_be_compared, state_differences
 from ._values import Difference, Frozen, find_difference
 
 _COMMANDS_MAX: Final = 16
 _SNAPSHOTS_AFTER: Final = (0, 1, 3)
+_STRIDE: Final = 8
+"""After this many entries, an instance is examined only once per this many."""
 _ROUNDS: Final = 30
 """Even a random choice between two answers does not repeat itself this often."""
 
@@ -34,7 +36,11 @@ class Observation(NamedTuple):
     subject: Subject
     after: Entry | None
     """The last command before it, if any."""
-    value: Frozen | Snapshot
+    value: Frozen | SavedState
+
+    @classmethod
+    def of_command(cls, entry: Entry, outcome: Frozen) -> Observation:
+        return cls(_RESULT, entry, outcome)
 
 
 class Effect(NamedTuple):
@@ -43,6 +49,11 @@ class Effect(NamedTuple):
     subject: Subject
     after: Entry | None
     difference: Difference
+
+    @property
+    def is_result(self) -> bool:
+        """Whether a command has another result."""
+        return self.subject == _RESULT
 
     def describe(self, one_place: str, other_place: str) -> str:
         """Return a clause that says what differs, and when."""
@@ -82,19 +93,21 @@ def observe(instance: Instance, entries: Sequence[Entry], questions: Sequence[Qu
     observations: list[Observation] = []
     for number, entry in enumerate([None, *entries]):
         if entry is not None:
-            observations.append(Observation(_RESULT, entry, instance.apply(entry)))
-        observations += [Observation(question, entry, instance.ask(question)) for question in questions]
+            observations.append(Observation.of_command(entry, instance.apply(entry)))
+        is_milestone = number % _STRIDE == 0 or number == len(entries)
+        if number < _STRIDE or is_milestone:
+            observations += [Observation(question, entry, instance.ask(question)) for question in questions]
         # Reading the whole state costs the most, and a difference in it usually lasts.
-        if number in _SNAPSHOTS_AFTER or number == len(entries):
+        if number in _SNAPSHOTS_AFTER or is_milestone:
             observations.append(Observation(DIGEST, entry, instance.digest()))
-            if has_snapshot(instance.machine):
-                observations.append(Observation(_SNAPSHOT, entry, _snapshot_or_failure(instance)))
+            if can_be_compared(instance.machine):
+                observations.append(Observation(_SNAPSHOT, entry, _saved_or_failure(instance)))
     return observations
 
 
-def _snapshot_or_failure(instance: Instance) -> Snapshot | str:
+def _saved_or_failure(instance: Instance) -> SavedState | str:
     try:
-        return instance.snapshot()
+        return instance.saved()
     except SnapshotFailure as failure:
         return f"a failure ({failure})"
 
@@ -112,20 +125,19 @@ def find_effects(factory: InstanceFactory, ours: list[Observation], theirs: list
 def _differences(
     factory: InstanceFactory, one: Observation, other: Observation
 ) -> Iterator[tuple[Subject, Difference]]:
-    if isinstance(one.value, Snapshot) and isinstance(other.value, Snapshot):
-        found = state_differences(factory.saved_state(one.value), factory.saved_state(other.value))
-        for label in sorted(found.keys() - factory.unsteady_attributes(one.value) if found else ()):
-            yield label, found[label]
+    if isinstance(one.value, SavedState) and isinstance(other.value, SavedState):
+        yield from sorted(saved_differences(factory, one.value, other.value).items())
         return
     path = f"the answer to {one.subject}" if isinstance(one.subject, Question) else one.subject
-    values = ["taken" if isinstance(value, Snapshot) else value for value in (one.value, other.value)]
+    values = ["taken" if isinstance(value, SavedState) else value for value in (one.value, other.value)]
     if difference := find_difference(path, *values):
         yield one.subject, difference
 
 
 def is_bookkeeping(effect: Effect, changed_by_commands: Collection[str]) -> bool:
     """Whether an effect is on a saved attribute that only snapshots and restores change, such as a count of them."""
-    is_attribute = not isinstance(effect.subject, Question) and effect.subject not in (DIGEST, _SNAPSHOT)
+    methods = DIGEST, _SNAPSHOT, COMPARABLE_STATE, SNAPSHOT_BYTES
+    is_attribute = not isinstance(effect.subject, Question) and effect.subject not in methods
     return is_attribute and effect.after is None and effect.subject not in changed_by_commands
 
 
@@ -138,6 +150,42 @@ def without_noise(effects: list[Effect], noise: list[Effect], instance: Instance
     questions = [effect.subject for effect in effects if isinstance(effect.subject, Question)]
     noisy |= set(questions) - set(steady_questions(instance, questions))
     return [effect for effect in effects if effect.subject not in noisy]
+
+
+def is_essential(
+    factory: InstanceFactory,
+    labels: Collection[str],
+    snapshot: Snapshot,
+    entries: Sequence[Entry],
+    questions: Sequence[Question],
+) -> bool:
+    """Whether a state behaves differently once these attributes are reset to their initial values. A cache does not."""
+    reset = factory.restored(snapshot)
+    before = reset.state()
+    reset.take_attributes(factory.new(), labels)
+    if reset.state() == before:
+        return False
+
+    expected = observe(factory.restored(snapshot), entries, questions)
+    effects = find_effects(factory, expected, observe(reset, entries, questions))
+    ignored = changed_by_queries(factory, questions).union(labels, [SNAPSHOT_BYTES])
+    effects = [effect for effect in effects if effect.subject not in ignored]
+    if not effects:
+        return False
+    noise = find_effects(factory, expected, observe(factory.restored(snapshot), entries, questions))
+    effects = without_noise(effects, noise, reset)
+    return any(not is_about_other_queries(effect, lambda: factory.restored(snapshot), questions) for effect in effects)
+
+
+def is_about_other_queries(effect: Effect, make: Callable[[], Instance], questions: Collection[Question]) -> bool:
+    """Whether an effect is on an answer that other queries change, such as the statistics of a cache."""
+    if not isinstance(effect.subject, Question):
+        return False
+    instance = make()
+    answer = instance.ask(effect.subject)
+    for question in questions:
+        instance.ask(question)
+    return instance.ask(effect.subject) != answer
 
 
 def changed_by_queries(factory: InstanceFactory, questions: Collection[Question]) -> set[str]:

@@ -10,13 +10,14 @@ import threading
 import traceback
 import warnings
 from collections.abc import Callable, Generator
-from typing import Final
+from typing import Final, TypeVar
 
 from ..._binding._errors import safe_repr
 from .._offline import NetworkUse, offline
-from ._values import TooLargeError
 
-_TIMEOUT_S: Final = 1.0
+T = TypeVar("T")
+
+_TIMEOUT_S: Final = 2.0
 
 _abandoned: Final = contextvars.ContextVar[threading.Event]("aioraft: abandoned experiment")
 
@@ -25,12 +26,12 @@ class CheckSkipped(Exception):
     """A check cannot run. The message says why, and becomes a note."""
 
 
-def run_isolated(experiment: Callable[[], str | None]) -> str | None:
+def run_isolated(experiment: Callable[[], T]) -> T:
     """Return the result of an experiment. Raises `CheckSkipped` if that raises anything, or takes too long.
 
     It runs in a thread, because a new instance may wait for an event that the test has set only on its own instances.
     """
-    results: list[str | None] = []
+    results: list[T] = []
     reasons: list[str] = []
     abandoned = threading.Event()
 
@@ -40,8 +41,6 @@ def run_isolated(experiment: Callable[[], str | None]) -> str | None:
             results.append(experiment())
         except CheckSkipped as skipped:
             reasons.append(str(skipped))
-        except TooLargeError:
-            reasons.append("the state or the results are too large")
         except NetworkUse:
             reasons.append("a new instance would use the network")
         except BaseException as error:  # such as that of `pytest.fail`, in a method that the test expects no call of
@@ -67,7 +66,8 @@ def run_isolated(experiment: Callable[[], str | None]) -> str | None:
 
 def stop_if_abandoned() -> None:
     """Raise `CheckSkipped` if the experiment has timed out, so that it does not go on during the next test."""
-    if _abandoned.get().is_set():
+    abandoned = _abandoned.get(None)
+    if abandoned is not None and abandoned.is_set():
         raise CheckSkipped
 
 
