@@ -229,9 +229,9 @@ class Cluster(Generic[R]):
             driver = node._core
             first = first_at.setdefault(driver.applied, node)
             if first is not node and (difference := describe_difference(first.state_machine, node.state_machine)):
-                views = [self.__checks.view(one._copy("a comparison")) for one in (first, node)]
+                one, other = (self.__checks.view(member._copy("a comparison")) for member in (first, node))
                 summary = f"node {first.id} and node {node.id} differ at entry {driver.applied}: {difference}"
-                raise AssertionError(describe_proofs([summary, *describe_attributes(*views)]))
+                raise AssertionError(describe_proofs([summary, *describe_attributes(one, other)]))
 
     def _aioraft_defer_findings(self) -> Callable[[], list[Finding]]:
         """Leave the checks that follow the close to the caller, and return the function that runs them."""

@@ -27,7 +27,7 @@ from .._patches import Patches
 from ._clock_check import describe_clock_use
 from ._history import History
 from ._recording import record
-from ._replica_comparison import AttributeComparison, ReplicaView, describe_different_results, differing_pairs
+from ._replica_comparison import AttributeComparison, ReplicaView, differing_pairs, find_different_results
 
 T = TypeVar("T")
 
@@ -108,10 +108,13 @@ class ClusterChecks:
 
     def _check_kind(self, logs: list[_ClosedLog]) -> list[Finding]:
         """Return the first proven finding for the main log or for the groups of one kind, or else all others."""
-        for log in logs:
-            if text := describe_different_results(log.replicas):
-                return [_about(log, Finding(text + self._name_shared_cause(log), is_proven=True))]
         findings: list[Finding] = []
+        for log in logs:
+            if finding := find_different_results(log.replicas):
+                finding = _about(log, dataclasses.replace(finding, text=finding.text + self._name_shared_cause(log)))
+                if finding.is_proven:
+                    return [finding]
+                findings = [finding]
         logs.sort(key=lambda log: (any(differing_pairs(log.replicas)), len(log.history.results)), reverse=True)
         for log in filter(_needs_experiments, logs[:_GROUPS_PER_KIND_MAX]):
             try:

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from ..._binding._state_machine import StateMachine, has_snapshot
-from .._experiments._behavior import is_essential, repeat_commands, steady_questions
+from .._experiments._behavior import changed_by_queries, is_essential, repeat_commands, steady_questions
 from .._experiments._calls import Question, describe_command
 from .._experiments._instances import Instance, InstanceFactory, Snapshot
 from .._experiments._saved_state import saved_differences
@@ -109,8 +109,8 @@ def _attribute_differences(one: ReplicaView, other: ReplicaView, *, exact: bool 
     return state_differences(one.state, other.state, exact=exact)
 
 
-def describe_different_results(replicas: Sequence[ReplicaView]) -> str | None:
-    """Return a description of the first command whose result or exception differs between replicas."""
+def find_different_results(replicas: Sequence[ReplicaView]) -> Finding | None:
+    """Return a finding about the first command whose result or exception differs between replicas."""
     first_seen: dict[int, ReplicaView] = {}
     for index in sorted({index for replica in replicas for index in replica.history.results}):
         for replica in replicas:
@@ -123,7 +123,8 @@ def describe_different_results(replicas: Sequence[ReplicaView]) -> str | None:
                     f"The replicas disagree on entry {index}, {describe_command(entry)}: "
                     f"{difference.describe(first.place, replica.place)}."
                 )
-                return "\n".join([summary, *describe_attributes(first, replica), _DETERMINISM_ADVICE])
+                text = "\n".join([summary, *describe_attributes(first, replica), _DETERMINISM_ADVICE])
+                return Finding(text, is_proven=not difference.is_in_private_attribute)
     return None
 
 
@@ -164,7 +165,9 @@ class AttributeComparison:
         if states[0] == states[1]:
             return None
         saved = saved_differences(self._factory, *states).keys() & self._origins.keys()
-        if by_commands := [label for label in saved if self._origins[label].is_command]:
+        # What queries change too may be the statistics of a cache that commands also use.
+        of_queries = changed_by_queries(self._factory, self._questions) if saved else set[str]()
+        if by_commands := [label for label in saved - of_queries if self._origins[label].is_command]:
             return self._report(by_commands, _DETERMINISM_ADVICE)
         snapshots = [instance.snapshot() for instance in instances]
         if saved and any(self._is_essential(saved, snapshot) for snapshot in snapshots):

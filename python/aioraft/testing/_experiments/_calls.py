@@ -33,4 +33,4 @@ def describe_command(entry: Entry) -> str:
 
 def freeze_outcome(outcome: object, freezer: Freezer) -> Frozen:
     """Return a frozen result or exception. Raises `TooLargeError`."""
-    return freezer.freeze(outcome.returned if type(outcome) is Encoded else outcome)
+    return freezer.freeze_result(outcome.returned if type(outcome) is Encoded else outcome)

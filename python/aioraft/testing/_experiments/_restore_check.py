@@ -179,6 +179,9 @@ class RestoreCheck:
     def _is_proof(self, effect: Effect) -> bool:
         if effect.subject == SNAPSHOT_BYTES:
             return self._factory.is_durable or not self._factory.classes
+        is_outcome = effect.is_result or isinstance(effect.subject, Question)
+        if is_outcome and effect.difference.is_in_private_attribute:
+            return False
         return effect.is_result or not effect.difference.is_order_only
 
     def _report(

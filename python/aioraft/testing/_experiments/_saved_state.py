@@ -34,13 +34,13 @@ def saved_differences(
     if one.is_comparable or other.is_comparable or factory.is_durable:
         return byte_differences(one, other)
     reader = factory.new()  # one instance for both, so that whatever `__init__` sets is equal
-    first = _read(reader, one)
-    second = _read(reader, one)
-    differences = state_differences(second, _read(reader, other), exact=exact)
+    first = _read(factory, reader, one)
+    second = _read(factory, reader, one)
+    differences = state_differences(second, _read(factory, reader, other), exact=exact)
     # Each restore changes such an attribute: it counts the restores, or `restore` appends to it.
     if unsteady := state_differences(first, second, exact=exact).keys():
-        on_new = state_differences(first, _read(factory.new(), other), exact=exact)
-        noise = state_differences(first, _read(factory.new(), one), exact=exact)
+        on_new = state_differences(first, _read(factory, factory.new(), other), exact=exact)
+        noise = state_differences(first, _read(factory, factory.new(), one), exact=exact)
         differences = {label: found for label, found in differences.items() if label not in unsteady}
         differences |= {label: found for label, found in on_new.items() if label in unsteady - noise.keys()}
     if differences or reader.shows_whole_state:
@@ -48,8 +48,9 @@ def saved_differences(
     return byte_differences(one, other)
 
 
-def _read(reader: Instance, state: SavedState) -> State:
-    reader.restore_data(state.data)
+def _read(factory: InstanceFactory, reader: Instance, state: SavedState) -> State:
+    with factory.at_fixed_time():
+        reader.restore_data(state.data)
     return reader.state()
 
 

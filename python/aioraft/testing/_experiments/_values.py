@@ -32,6 +32,8 @@ import uuid
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from ..._binding._state_machine import StateMachine
+
 VALUES_MAX: Final = 5000
 """A state or a result with more values is too large to be compared."""
 
@@ -114,6 +116,7 @@ class Freezer:
         self.has_seen_all = True
         """False once a value may have had data that its frozen form lacks."""
         self._ancestors: list[int] = []
+        self._is_in_result = False
 
     @classmethod
     def for_large_values(cls) -> Freezer:
@@ -145,6 +148,14 @@ class Freezer:
             return _method_for(kind)(self, value)
         finally:
             self._ancestors.pop()
+
+    def freeze_result(self, value: object) -> Frozen:
+        """Like `freeze`, but leave out a state machine that the value refers to, with its caches and counters."""
+        self._is_in_result = True
+        try:
+            return self.freeze(value)
+        finally:
+            self._is_in_result = False
 
     def spend(self, values: int) -> None:
         """Take some values from the budget. Raises `TooLargeError`."""
@@ -182,6 +193,8 @@ class Freezer:
         return f"{type(error).__name__}({_ADDRESS.sub('', arguments)})"
 
     def _object(self, value: object) -> Frozen:
+        if self._is_in_result and issubclass(type(value), StateMachine):
+            return self._helper(value)
         lazy = _cached_properties(class_of(value))  # only some replicas have computed them
         attributes = attributes_of(value)
         children = [(f".{name}", self.freeze(attributes[name])) for name in sorted(attributes) if name not in lazy]
@@ -316,6 +329,11 @@ class Difference(NamedTuple):
     is_order_only: bool = False
     """Whether both have the same items there."""
 
+    @property
+    def is_in_private_attribute(self) -> bool:
+        """Whether this is in a private attribute of an object. In a result, that may be a lazily filled cache."""
+        return "._" in self.path
+
     def describe(self, one_place: str, other_place: str) -> str:
         """Return a clause such as "Stock.total is 1 on node 1, but 2 on node 2"."""
         return f"{self.path} is {self.one} {one_place}, but {self.other} {other_place}"
@@ -352,7 +370,7 @@ def _difference_of_children(path: str, one: Tree, other: Tree, *, exact: bool) -
             return None
         member = min(ours.keys() ^ theirs.keys())
         sides = [f"a set {'with' if member in members else 'without'} {show(member)}" for members in (ours, theirs)]
-        return Difference(path, *sides)
+        return Difference(path, sides[0], sides[1])
     for step in ours | theirs:
         if difference := find_difference(path + show(step), ours.get(step), theirs.get(step), exact=exact):
             is_reordered = one.family == _SEQUENCE and _sorted_items(one) == _sorted_items(other)

@@ -58,7 +58,7 @@ class _Finder:
 
 
 def _run(job: Job) -> Reply:
-    sys.meta_path.insert(0, _Finder(job.modules))  # type: ignore[arg-type]
+    sys.meta_path.insert(0, _Finder(job.modules))
     if job.uses_django:
         _set_up_django()
     factory: Callable[[], StateMachine[Any]] = load_factory(job.factory)

@@ -14,6 +14,7 @@ import pickle
 import random
 import threading
 import time
+import types
 import uuid
 from unittest import mock
 
@@ -648,6 +649,64 @@ def test_a_result_that_is_a_part_of_the_state_does_not_depend_on_the_batches():
             await use(cluster.nodes[0])
 
     assert run(ReturnsItsState, test, objects={})() == []
+
+
+def test_a_result_that_is_a_part_of_an_object_does_not_depend_on_the_batches():
+    class Guests(aioraft.Replicated):
+        names: list[str]
+
+        @aioraft.command
+        def add(self, name: str) -> list[str]:
+            self.names.append(name)
+            return self.names
+
+    async def test(cluster):
+        with cluster.pause_loop(3):
+            for name in "ada", "bob", "eve":
+                await Guests.on(cluster.nodes[0], "guests").add(name)
+
+    assert run(test=test, objects={"guests": Guests()})() == []
+
+
+def test_a_result_may_refer_to_its_state_machine():
+    class Handles(Cache):
+        def note(self, item, change):
+            super().note(item, change)
+            return types.SimpleNamespace(item=item, stock=self)
+
+    assert run(Handles)() == []
+
+
+def test_a_private_attribute_of_a_result_is_no_proof():
+    class Lazy(Stock):
+        def note(self, item, change):
+            return types.SimpleNamespace(item=item, _cached=uuid.uuid4())
+
+    first, *_ = run(Lazy)()
+    assert ("._cached is" in first.text, first.is_proven) == (True, False)
+
+
+def test_saved_statistics_of_a_cache_that_commands_share_with_queries_are_correct():
+    class Priced(PickledCache):
+        misses = 0
+
+        def price(self, item):
+            self.misses += item not in self.extra
+            return self.extra.setdefault(item, len(item))
+
+        def note(self, item, change):
+            return self.price(item)
+
+        def query(self, question):
+            return self.price(question.decode())
+
+    async def test(cluster):
+        await cluster.nodes[0].propose(b'["pin", 1]')
+        for node, item in zip(cluster.nodes, [b"nut", b"bolt", b"bolt"], strict=True):
+            await node.query(item)
+        await cluster.nodes[0].propose(b'["nut", 1]')
+
+    assert run(Priced, test)() == []
 
 
 def test_an_answer_that_depends_on_the_node_is_no_finding():
