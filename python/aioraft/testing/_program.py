@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import random
 from collections.abc import Callable, Generator
 from typing import Any, Final, Generic, TypeVar
@@ -31,6 +32,7 @@ from ._experiments._states import own_machine
 from ._findings import Disagreement, Finding
 from ._host_reads import HostReads
 from ._query_check import QueryCheck
+from ._replayer import Replayer
 from ._replicas import (
     AgreementChecker,
     SimulatedReplica,
@@ -58,8 +60,11 @@ CLOCK_SPEEDS: Final = (1, 60, 3600)
 _TRIAL_POSITIONS_MAX: Final = (8, 32, 100, 200, 400, 1 << 32)
 """One snapshot is tried within each of these numbers of entries. Most come early, since each trial replays the log."""
 
+_EARLY_ENTRIES: Final = 400
+_SHRINKING_TRIALS: Final = 2
+
 _LAGS_MAX: Final = (8, 32, 1 << 32)
-"""How far a node lags that receives a snapshot. A short lag best shows a `restore` that keeps removed data."""
+"""How far a node lags that receives a snapshot."""
 
 _ENTRIES_AFTER_RESTORE: Final = 32
 _COMPARED_QUERIES: Final = 24
@@ -195,6 +200,10 @@ class Program(Generic[R]):
     def _check_restores(self, questions: list[Question]) -> None:
         if not self.has_snapshot:
             return
+        # The clock is now years before the log, where a replay must have the same outcomes too.
+        machine = upgrade_to_known_version(self._make_machine())
+        with contextlib.suppress(*LOCAL_ERRORS):
+            Replayer(machine, self.checker.log, "a replica that replayed the log").advance_to(_EARLY_ENTRIES)
         entries = [record.entry for record in self.checker.log]
         if questions and not self._findings.is_durable:
             sharing = SharedStateCheck(self.instances, entries[:_ENTRIES_AFTER_RESTORE], questions)
@@ -203,6 +212,7 @@ class Program(Generic[R]):
                 self._findings.add("shared state", Finding(text))
                 return
         trials = [self._trial(entries, position_max) for position_max in _TRIAL_POSITIONS_MAX]
+        trials += self._trials_after_removals(entries)
         for finding in RestoreCheck(self.instances, entries, questions).run(trials):
             self._findings.add("restores", finding)
         self.snapshots = len(trials)
@@ -211,6 +221,20 @@ class Program(Generic[R]):
         position = self._rng.randint(1, min(len(entries), position_max))
         lag = self._rng.randint(1, min(position, self._rng.choice(_LAGS_MAX)))
         return Trial(position, position - lag, entries[position : position + _ENTRIES_AFTER_RESTORE])
+
+    def _trials_after_removals(self, entries: list[Entry]) -> list[Trial]:
+        """Return trials at which the state has just shrunk most. Only there does a `restore` that merges show."""
+        sizes = {
+            position: len(record.state.to_bytes())
+            for position, record in enumerate(self.checker.log[:_EARLY_ENTRIES], start=1)
+            if record.state is not None
+        }
+        steps = [(before, after) for before, after in itertools.pairwise(sizes) if sizes[after] < sizes[before]]
+        steps.sort(key=lambda step: sizes[step[1]] - sizes[step[0]])
+        return [
+            Trial(after, before, entries[after : after + _ENTRIES_AFTER_RESTORE])
+            for before, after in steps[:_SHRINKING_TRIALS]
+        ]
 
     def _make_machine(self) -> StateMachine[Any]:
         """Return a state machine that belongs to no node."""

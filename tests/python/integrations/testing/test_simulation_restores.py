@@ -54,6 +54,19 @@ def test_a_snapshot_that_fails_only_after_a_restore_is_blamed_on_the_restore() -
         simulate(SortsKeys)
 
 
+@pytest.mark.slow
+def test_a_restore_that_merges_is_found_even_if_a_removal_is_rare_and_brief() -> None:
+    class Merges(Stock):
+        def apply(self, entry: aioraft.Entry) -> None:
+            self.items = {"bolt": 1} if entry.index == 100 else {"bolt": 1, "nut": 1}
+
+        def restore(self, data: bytes) -> None:
+            self.items.update(json.loads(data)[0])
+
+    with pytest.raises(SimulationError, match=r"(?s)keeps a part of the previous state.*Merges\.items"):
+        simulate(Merges)
+
+
 class SameListTwice(aioraft.Replicated):
     lists: dict[str, list[int]]
 

@@ -139,7 +139,9 @@ def test_copies_that_differ_are_found_without_a_further_write():
             await node.objects["dice"].roll()
             await node.wait_stopped()
 
-    with pytest.raises(SimulationError, match=r"dice\.last of the cluster's log differs"):
+    with pytest.raises(
+        SimulationError, match=r"dice\.last of the cluster's log differs.*\n  objects\['dice'\]\.last is 0\."
+    ):
         World(1, processes=2, main=main).run(seconds=1, faults=[])
 
 
