@@ -213,7 +213,7 @@ async def test_the_state_is_compared_once_in_each_period(monkeypatch: pytest.Mon
 
     period_ns, periods, compared = 20_000_000, list[int](), list[int]()
     monkeypatch.setattr(_copies, "PERIOD_NS", period_ns)
-    async with Cluster(1, Timed) as cluster:
+    async with Cluster(1, Timed, check_replicas=False) as cluster:
         node = await cluster.leader()
         while len(set(periods)) < 5 or len(periods) < 20:
             await node.propose(b"1")
