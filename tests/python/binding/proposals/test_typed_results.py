@@ -122,7 +122,7 @@ async def test_a_typed_result_shows_the_state_right_after_its_own_command(way, o
     def make():
         return aioraft.objects.Objects({"hits": Counter()}, Numbering()) if objects else Numbering()
 
-    async with Cluster(1, make) as cluster, cluster.connect() as client:
+    async with Cluster(1, make, check_replicas=False) as cluster, cluster.connect() as client:
         [node] = cluster.nodes
         home = {"node": node, "client": client, "group": await node.groups("numbers", make).open("a")}[way]
         calls = [home.propose(b"", result=Invoices, key=f"{it}" if it % 2 else None) for it in range(20)]
