@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from ..._binding._state_machine import StateMachine, has_snapshot
-from .._experiments._behavior import changed_by_queries, is_essential, repeat_commands, steady_questions
+from .._experiments._behavior import is_essential, repeat_commands, steady_questions
 from .._experiments._calls import Question, describe_command
 from .._experiments._instances import Instance, InstanceFactory, Snapshot
 from .._experiments._saved_state import saved_differences
@@ -165,9 +165,7 @@ class AttributeComparison:
         if states[0] == states[1]:
             return None
         saved = saved_differences(self._factory, *states).keys() & self._origins.keys()
-        # What queries change too may be the statistics of a cache that commands also use.
-        of_queries = changed_by_queries(self._factory, self._questions) if saved else set[str]()
-        if by_commands := [label for label in saved - of_queries if self._origins[label].is_command]:
+        if by_commands := [label for label in saved if self._origins[label].is_command]:
             return self._report(by_commands, _DETERMINISM_ADVICE)
         snapshots = [instance.snapshot() for instance in instances]
         if saved and any(self._is_essential(saved, snapshot) for snapshot in snapshots):

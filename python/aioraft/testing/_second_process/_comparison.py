@@ -153,7 +153,7 @@ def _application_modules() -> dict[str, ModuleLocation]:
     for name in list(found):
         while (name := name.rpartition(".")[0]) and name not in found:
             variables = _variables_of(sys.modules.get(name))
-            if variables.get("__file__") is None:
+            if not os.path.isfile(variables.get("__file__") or ""):  # pytest makes up such packages
                 found[name] = ModuleLocation(None, _search_path(variables))
     return found
 

@@ -16,9 +16,10 @@ import pickle
 import sys
 import types
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ...objects._classes._replicated import Declared, Replicated
+from .._experiments._values import class_of
 
 _DERIVED_MEMBERS: Final = frozenset(
     {
@@ -75,8 +76,8 @@ class _Pickler(pickle.Pickler):
             return _reduce_class(value)
         if isinstance(value, types.ModuleType):
             return importlib.import_module, (value.__name__,)
-        if isinstance(value, staticmethod | classmethod):
-            return type(value), (value.__func__,)
+        if (kind := class_of(value)) in (staticmethod, classmethod):
+            return kind, (cast("Any", value).__func__,)
         if isinstance(value, property):
             return property, (value.fget, value.fset, value.fdel)
         if isinstance(value, Declared):  # without its cache of codecs
@@ -126,7 +127,7 @@ def _new_cell() -> types.CellType:
     return types.CellType()
 
 
-def _new_object(kind: type) -> object:
+def _new_object(kind: type[object]) -> object:
     return object.__new__(kind)
 
 

@@ -48,7 +48,8 @@ class Sandbox:
 
     def enter(self) -> None:
         """Restrict the process for the rest of its life."""
-        vars(builtins)["open"] = vars(io)["open"] = self._open
+        for module in builtins, io:
+            module.__dict__["open"] = self._open
         sys.addaudithook(self._audit)
 
     def _open(self, file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:

@@ -58,7 +58,7 @@ class WithAnotherDigest(Forgetful):
 @pytest.mark.slow
 @pytest.mark.parametrize("objects", [None, {"hits": Counter()}])
 def test_a_simulation_names_a_snapshot_that_forgets_a_field(objects):
-    with pytest.raises(SimulationError, match="omits part of the state"):
+    with pytest.raises(SimulationError, match=r"Forgetful\.next_id is"):
         Simulation(1, 3, Forgetful, objects=objects, command=[b"a", b"b"]).run()
 
 

@@ -686,29 +686,6 @@ def test_a_private_attribute_of_a_result_is_no_proof():
     assert ("._cached is" in first.text, first.is_proven) == (True, False)
 
 
-def test_saved_statistics_of_a_cache_that_commands_share_with_queries_are_correct():
-    class Priced(PickledCache):
-        misses = 0
-
-        def price(self, item):
-            self.misses += item not in self.extra
-            return self.extra.setdefault(item, len(item))
-
-        def note(self, item, change):
-            return self.price(item)
-
-        def query(self, question):
-            return self.price(question.decode())
-
-    async def test(cluster):
-        await cluster.nodes[0].propose(b'["pin", 1]')
-        for node, item in zip(cluster.nodes, [b"nut", b"bolt", b"bolt"], strict=True):
-            await node.query(item)
-        await cluster.nodes[0].propose(b'["nut", 1]')
-
-    assert run(Priced, test)() == []
-
-
 def test_an_answer_that_depends_on_the_node_is_no_finding():
     numbers = itertools.count()
 

@@ -7,6 +7,7 @@ import socket
 import sqlite3
 import subprocess
 import sys
+import textwrap
 import threading
 import time
 from typing import Any
@@ -195,7 +196,9 @@ PROJECT_TESTS = """
 @pytest.mark.parametrize("options", ["--import-mode=importlib", pytest.param("-n 1", marks=pytest.mark.nightly)])
 def test_the_second_process_repeats_no_fixture_and_needs_no_options(pytester: pytest.Pytester, options: str) -> None:
     pytester.makeini(f"[pytest]\npythonpath = .\naddopts = -p project_plugin --shop=1 --raft-seed=5 {options}")
-    pytester.makepyfile(project_plugin=PROJECT_PLUGIN, **{"unit-tests/test_shop": PROJECT_TESTS})
+    pytester.makepyfile(project_plugin=PROJECT_PLUGIN)
+    folder = pytester.mkdir("tests.unit")  # `import` cannot find a module in it
+    (folder / "test_shop.py").write_text(textwrap.dedent(PROJECT_TESTS))
     result = pytester.runpytest_subprocess("-p", "no:asyncio", "-p", "no:hypothesispytest")
     result.stdout.fnmatch_lines(["*SimulationError*apply is deterministic*"])
     assert (pytester.path / "events").read_text().split() == ["created", "tested", "dropped"]
