@@ -744,7 +744,8 @@ async def test_closing_gives_back_threads_and_descriptors() -> None:
 
 @pytest.mark.asyncio
 async def test_a_missing_hook_is_an_error_and_not_a_disabled_one():
-    hooks = {field.name: None for field in dataclasses.fields(DriverHooks)} | {"has_schedule": False}
+    hooks = {field.name: None for field in dataclasses.fields(DriverHooks)}
+    hooks |= {"has_schedule": False, "checks_results": False}
     await make_core(hooks=types.SimpleNamespace(**hooks)).close(0)
     for missing in hooks:
         others = {name: hook for name, hook in hooks.items() if name != missing}

@@ -279,7 +279,7 @@ def test_sql_that_has_run_may_get_another_layout_but_no_edit(opened, tmp_path):
     def with_schema(text):
         return type("Notes", (Statements,), {"schema": {1: text}})
 
-    opened(with_schema("CREATE TABLE note (text DEFAULT 'a')"), tmp_path)
+    run(opened(with_schema("CREATE TABLE note (text DEFAULT 'a')"), tmp_path), "INSERT INTO note DEFAULT VALUES")
     opened(with_schema("create table note(\n text default 'a' -- the text\n);"), tmp_path)
     with pytest.raises(aioraft.ConfigError, match=r"schema\[1\] is not the SQL .* new version"):
         opened(with_schema("CREATE TABLE note (text DEFAULT 'A')"), tmp_path)

@@ -425,7 +425,7 @@ def test_a_snapshot_that_sees_later_commands_is_found(form):
 
     assert "when it is read" in finding(Late)
     Late.aioraft_snapshot_copies_state = False  # a node then applies nothing while it reads
-    assert run(Late).findings() == []
+    assert run(Late)() == []
 
 
 def test_a_snapshot_that_raises_is_reported_with_its_line():

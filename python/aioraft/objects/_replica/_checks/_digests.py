@@ -42,7 +42,7 @@ class ObjectDigests:
         self._sizes: dict[str, int] = {}
         """The sizes of the fields that were once too long for a comparison."""
 
-    def for_comparison(self, logged: Mapping[str, Fields], *, omits_machine: bool) -> Digests:
+    def for_comparison(self, logged: Mapping[str, Fields], *, omits_machine: bool = False) -> Digests:
         """Return the digests that this replica compares with those of other nodes."""
         return self._compute(logged, is_check=False, omits_machine=omits_machine)[0]
 
