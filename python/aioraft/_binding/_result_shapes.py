@@ -14,7 +14,7 @@ import enum
 import functools
 import sys
 import types
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, MappingView
 from typing import Any, Final, NamedTuple
 
 
@@ -45,6 +45,7 @@ _MUTABLE_CONTAINERS: Final[tuple[type, ...]] = (
     collections.ChainMap,
     collections.UserDict,
     collections.UserList,
+    MappingView,
     types.SimpleNamespace,
 )
 
@@ -105,10 +106,12 @@ def shape_of(kind: type[Any]) -> Duplicated | Rebuilt | None:
         return Rebuilt(tuple, _tuple_like)
     if issubclass(kind, collections.deque):
         return Rebuilt(tuple, _deque_like)
+    if kind in _VIEWS:
+        return _VIEWS[kind]
     if any(issubclass(kind, container) for container in _MUTABLE_CONTAINERS):
         # A subclass may keep an index of its items, which only its own `__copy__` knows.
         return Duplicated(copy.copy, _slots_of(kind))
-    return _VIEWS.get(kind) or _record_shape(kind)
+    return _record_shape(kind)
 
 
 def _record_shape(kind: type[Any]) -> Duplicated | None:

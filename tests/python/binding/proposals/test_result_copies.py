@@ -75,6 +75,7 @@ CONTAINERS = {
     "deque": lambda inner: collections.deque([inner], maxlen=3),
     "namespace": lambda inner: types.SimpleNamespace(content=inner),
     "values": lambda inner: {"key": inner}.values(),
+    "values of a UserDict": lambda inner: collections.UserDict(key=inner).values(),
     "items": lambda inner: {"key": inner}.items(),
     "proxy": lambda inner: types.MappingProxyType({"key": inner}),
     "extra field": lambda inner: Model(other=inner),
