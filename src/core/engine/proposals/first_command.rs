@@ -71,9 +71,11 @@ impl fmt::Display for FirstCommandObstacle {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "the first command for the new state machine waits ")?;
         let (members, what) = match self {
-            Self::Lacking(members) => (members, "none"),
-            Self::Differing(members, MachineMismatch::Kind) => (members, "another kind of state machine"),
-            Self::Differing(members, MachineMismatch::Schema) => (members, "another schema[1]"),
+            Self::Lacking(members) => (members, "none".to_owned()),
+            Self::Differing(members, MachineMismatch::Kind) => (members, "another kind of state machine".to_owned()),
+            Self::Differing(members, MachineMismatch::Schema(version)) => {
+                (members, format!("another schema[{version}]"))
+            }
             Self::Refused(reason) => return write!(out, "for a corrected build, because {reason}"),
             Self::TooFewConnected => return write!(out, "until this node is connected to a majority and has a leader"),
         };
@@ -95,6 +97,8 @@ pub(in crate::engine) struct FirstCommand {
     own: MachineStage,
     /// What each peer has stated in its last handshake.
     peers: BTreeMap<NodeId, StatedMachine>,
+    /// Each peer's SQL for all its versions, from a report that follows its handshake.
+    peer_sql: BTreeMap<NodeId, Vec<SqlDigest>>,
     /// The newest version that this node's build knows.
     known_version: Version,
     /// See [`FirstCommandObstacle::Refused`].
@@ -160,7 +164,20 @@ impl Engine {
     /// Records what `peer` has stated in its handshake.
     pub fn set_peer_machine(&mut self, peer: NodeId, stated: StatedMachine) {
         self.first_command.peers.insert(peer, stated);
+        self.first_command.peer_sql.remove(&peer);
         self.review_machine_stages();
+    }
+
+    /// Records the SQL that `peer` has reported for each version, from the first on.
+    pub fn set_peer_sql(&mut self, peer: NodeId, sql: &[SqlDigest]) {
+        if self.first_command.is_awaited {
+            self.first_command.peer_sql.insert(peer, sql.to_vec());
+        }
+    }
+
+    /// Whether this node has a state machine, and that has no SQL.
+    pub(in crate::engine) fn has_machine_without_sql(&self) -> bool {
+        self.first_sql() == 0 && !matches!(self.first_command.own, MachineStage::Absent | MachineStage::Unstated)
     }
 
     /// The cluster has rejected the commands up to this qualified index, before it had a state machine. With
@@ -236,7 +253,19 @@ impl Engine {
     /// How the unused state machine of `peer` differs from this node's.
     fn mismatch_with(&self, peer: NodeId) -> Option<MachineMismatch> {
         let stated = self.first_command.peers.get(&peer).filter(|stated| stated.stage.is_unused())?;
-        MachineMismatch::between(self.first_sql(), stated.first_sql)
+        if let Some(mismatch) = MachineMismatch::between_added(self.first_sql(), stated.first_sql) {
+            return Some(mismatch);
+        }
+        let pairs = self.upgrades.own_sql.iter().zip(self.first_command.peer_sql.get(&peer)?);
+        let (version, _) = (versions::FIRST..).zip(pairs).find(|(_, (own, theirs))| own != theirs)?;
+        Some(MachineMismatch::Schema(version))
+    }
+
+    /// Whether the introduction would run SQL that `peer` has yet to report.
+    fn awaits_sql_of(&self, peer: NodeId) -> bool {
+        let state = &self.first_command;
+        let has_upgrades = state.peers.get(&peer).is_some_and(|stated| stated.known_version > versions::FIRST);
+        has_upgrades && self.upgrades.own_sql.len() > 1 && !state.peer_sql.contains_key(&peer)
     }
 
     /// Counts down the time to reconnect, and forgets what removed members have stated.
@@ -274,6 +303,7 @@ impl Engine {
                 disconnected.insert(member);
             }
             has_unknown_build |= may_reconnect && stage == MachineStage::Unstated;
+            has_unknown_build |= is_connected && self.awaits_sql_of(member);
         }
         if !lacking.is_empty() {
             return Some(FirstCommandObstacle::Lacking(lacking));

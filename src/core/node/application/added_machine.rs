@@ -9,7 +9,7 @@ use crate::state::versions::MachineMismatch;
 pub(super) fn fault_for(peer: NodeId, mismatch: MachineMismatch) -> Fault {
     match mismatch {
         MachineMismatch::Kind => Fault::OtherMachine { peer },
-        MachineMismatch::Schema => Fault::OtherSchema { peer },
+        MachineMismatch::Schema(_) => Fault::OtherSchema { peer },
     }
 }
 
@@ -18,7 +18,12 @@ impl Node {
     /// if it has added another one than the peer uses.
     pub(in crate::node) fn check_peer_state_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
         let UpgradeFacts { stage, first_sql, .. } = stated;
-        let mismatch = self.members.borrow().upgrades.mismatch_with(&stated);
+        let own = self.members.borrow().upgrades;
+        let mismatch = if own.stage == MachineStage::Added {
+            MachineMismatch::between_added(own.first_sql, first_sql)
+        } else {
+            own.mismatch_with(&stated)
+        };
         if let Some(mismatch) = mismatch
             && stage == MachineStage::InUse
         {

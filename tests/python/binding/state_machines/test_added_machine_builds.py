@@ -70,7 +70,9 @@ async def assert_stops(machine, service, reason):
 @pytest.mark.mostly_slow
 @pytest.mark.parametrize("leader", [1, 2])
 @pytest.mark.parametrize(
-    ("odd", "reason"), [(DRAFT, r"another schema\[1\]"), (DATABASE, "another kind")], ids=["schema", "kind"]
+    ("odd", "reason"),
+    [(DRAFT, r"another schema\[1\]"), (DATABASE, "another kind"), (MEMORY, "another kind")],
+    ids=["schema", "Database", "memory"],
 )
 def test_the_first_command_waits_until_all_members_have_the_same_state_machine(odd, reason, leader):
     async def script(machines):
@@ -84,6 +86,27 @@ def test_the_first_command_waits_until_all_members_have_the_same_state_machine(o
         await deploy(machines[0], CORRECTED)
         await programs[1](CORRECTED.add)
         assert await counts(machines) == [1, 1, 1]
+
+    play(3, script)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_sent_early", [False, True])
+def test_the_first_command_waits_until_all_members_have_the_same_later_versions(is_sent_early):
+    draft = notes(TABLE, "ALTER TABLE note ADD COLUMN author")
+
+    async def script(machines):
+        await start(machines, BARE)
+        programs = await deploy_each(machines[:2], draft, draft)
+        await lead(machines, 1)
+        await asyncio.sleep(2)
+        if is_sent_early:  # then the last member's handshake alone could release it
+            waiting = asyncio.ensure_future(programs[0](propose))
+        last = await deploy(machines[2], SECOND)
+        with pytest.raises(aioraft.ProposalTimeoutError, match=r"node 3, whose build has another schema\[2\]"):
+            await (waiting if is_sent_early else programs[0](propose))
+        await deploy_each(machines[:2], SECOND, SECOND)
+        assert await last(propose) == 2
 
     play(3, script)
 
@@ -179,8 +202,14 @@ def test_a_member_with_another_schema_that_reconnects_at_once_is_still_awaited()
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("odd", "used", "reason"),
-    [(DRAFT, CORRECTED, r"schema\[1\]"), (DATABASE, MEMORY, "another kind"), (MEMORY, DATABASE, "another kind")],
-    ids=["schema", "Database", "custom"],
+    [
+        (DRAFT, CORRECTED, r"schema\[1\]"),
+        (DATABASE, MEMORY, "another kind"),
+        (MEMORY, DATABASE, "another kind"),
+        (MEMORY, CORRECTED, "another kind"),
+        (CORRECTED, MEMORY, "another kind"),
+    ],
+    ids=["schema", "Database", "custom", "without SQL", "with SQL"],
 )
 def test_a_member_that_returns_with_another_state_machine_stops_and_continues_with_the_right_one(odd, used, reason):
     async def script(machines):
@@ -197,7 +226,8 @@ def test_a_member_that_returns_with_another_state_machine_stops_and_continues_wi
 
 
 @pytest.mark.slow
-def test_the_log_stops_another_schema_on_a_member_that_has_stopped_at_the_first_command():
+@pytest.mark.parametrize("odd", [DRAFT, MEMORY], ids=["schema", "without SQL"])
+def test_the_log_stops_another_schema_on_a_member_that_has_stopped_at_the_first_command(odd):
     """Such a member counts its state machine as in use from the start, so only the log can show that it is wrong."""
 
     async def script(machines):
@@ -211,7 +241,7 @@ def test_the_log_stops_another_schema_on_a_member_that_has_stopped_at_the_first_
         await asyncio.sleep(5)
         assert not late.hosts
         await machines[2].stop()
-        await assert_stops(machines[2], DRAFT, r"schema\[1\] is not the SQL that the cluster has run")
+        await assert_stops(machines[2], odd, r"schema\[1\] is not the SQL that the cluster has run")
         await deploy(machines[2], CORRECTED)
         assert await counts(machines) == [1, 1, 1]
 

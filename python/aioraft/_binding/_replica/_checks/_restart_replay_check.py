@@ -275,8 +275,9 @@ class ReplayCheck:
             f"{change}",
             "Without snapshot(), each start applies the whole log again. The code has changed, or does not depend only "
             "on the log and the state. Nothing is lost, and this state is not used. Start the previous build; or give "
-            "the class a higher version=, and keep the old behavior for entries with a lower entry.version; or accept "
-            f"the new outcomes on every node: `{self._command} --accept` (docs/advanced/changing-code.md)",
+            "the class a higher version= among its keywords, and keep the old behavior for entries with a lower "
+            f"entry.version; or accept the new outcomes on every node: `{self._command} --accept` "
+            "(docs/advanced/changing-code.md)",
         )
 
     def _compare_state(self, index: int, check: Mapping[str, Any], results: int) -> tuple[str, str] | None:
