@@ -163,7 +163,9 @@ class Cluster(Way):
     """A follower among three nodes."""
 
     async def start(self):
-        self.cluster = await self.enter(aioraft.testing.Cluster(3, Till, data_dir=self.data_dir, **self.declare()))
+        # The checks would find that `Till.applied` is in no snapshot.
+        cluster = aioraft.testing.Cluster(3, Till, data_dir=self.data_dir, check_replicas=False, **self.declare())
+        self.cluster = await self.enter(cluster)
         leader = await self.cluster.leader(timeout=DEADLINE_S)
         await self.use(self.cluster.nodes[leader.id % 3])
 

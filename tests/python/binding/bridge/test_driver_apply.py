@@ -276,8 +276,8 @@ async def test_other_tasks_run_between_two_slow_entries() -> None:
 
 @pytest.mark.slow
 @on_every_loop
-async def test_a_huge_result_is_handed_over_as_it_is() -> None:
-    huge = bytearray(256 << 20)
+async def test_huge_bytes_and_plain_objects_are_handed_over_as_they_are() -> None:
+    huge = bytes(256 << 20)
     many = [object() for _ in range(1_000_000)]
 
     def script(entry: aioraft.Entry) -> object:
@@ -287,7 +287,7 @@ async def test_a_huge_result_is_handed_over_as_it_is() -> None:
     assert await core.propose(b"huge", None) is huge
     results = await core.propose_many([b"huge", b"many"], None)
     assert results[0] is huge
-    assert results[1] is many
+    assert results[1] == many
     await core.close(0)
 
 

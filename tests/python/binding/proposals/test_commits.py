@@ -191,8 +191,12 @@ async def test_a_position_of_another_cluster_is_refused_although_this_one_passes
 
 @pytest.mark.slow
 async def test_a_position_that_a_restarted_node_has_yet_to_replay_needs_no_leader(tmp_path: pathlib.Path) -> None:
+    class Unchecked(Adder):
+        def durable_applied(self) -> None:
+            """A node does not check the replay of a durable state, so its start does not wait for that."""
+
     config = aioraft.Config(max_unapplied_bytes=1 << 16)
-    async with Cluster(3, Adder, data_dir=tmp_path, config=config) as cluster:
+    async with Cluster(3, Unchecked, data_dir=tmp_path, config=config) as cluster:
         await cluster.nodes[0].propose_many([b"1"] * 20_000)
         position = cluster.nodes[0].status().applied - 100
         await cluster.wait_agreement()

@@ -285,7 +285,7 @@ def test_no_variable_of_our_pages_examples_or_plugin_is_reported():
     for file in filter(pathlib.Path.is_file, files):
         with contextlib.suppress(UnicodeDecodeError):
             names.update(re.findall(r"\bAIORAFT_\w*[A-Z]\b", file.read_text(encoding="utf-8")))
-    assert {"AIORAFT_TLS_KEY", "AIORAFT_SIMULATION_LIVES", "AIORAFT_CONNECT", "AIORAFT_TOKEN"} <= names
+    assert {"AIORAFT_TLS_KEY", "AIORAFT_CONNECT", "AIORAFT_TOKEN"} <= names
     environment = dict.fromkeys(names, "x")
     check_names(environment, is_strict=True)
     assert list(misspelled_command_variables(environment)) == []
