@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 from collections.abc import AsyncIterator
 from typing import Any, TypeVar
@@ -61,10 +60,13 @@ class AnswerWatch(AsyncIterator[T]):
         while True:
             if self._cluster.follow(route.started_driver()):
                 self._seen_index = 0
-            with contextlib.suppress(DeclinedError):  # the client has moved to its cluster's successor
+            # `contextlib.suppress` would replace an exception group of the query with a plain one.
+            try:
                 return await route.next_answer(
                     self._question, self._seen, self._seen_index or 0, wants_pickle=wants_pickle
                 )
+            except DeclinedError:  # the client has moved to its cluster's successor
+                continue
 
     def _decode(self, answer: Answer) -> Any:
         """Return a copy of the result for this watcher alone, or raise the exception that `query` has raised."""
