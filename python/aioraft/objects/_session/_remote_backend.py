@@ -407,8 +407,10 @@ class RemoteBackend(Backend):
 
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         wait = self.wait(target)
-        with contextlib.suppress(UnreadableValueError):  # the caller decodes it again
+        try:  # noqa: SIM105 - `contextlib.suppress` would replace an exception group of the query with a plain one
             await wait.ask("result", seen, query, arguments)
+        except UnreadableValueError:
+            pass  # the caller decodes it again
         return wait.answer
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:

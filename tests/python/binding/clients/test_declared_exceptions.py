@@ -12,7 +12,7 @@ import aioraft
 import aioraft.opentelemetry
 import aioraft.sync
 from aioraft._binding._wire._outcomes import decode, of_error
-from aioraft.objects import Objects
+from aioraft.objects import Objects, watch_query
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import Cluster
 
@@ -195,6 +195,7 @@ async def test_commands_and_queries_of_an_object_raise_the_class():
                 assert type(await raised_by(shop.take(name))) is KINDS[name]
             for name, kind in KINDS.items():
                 assert type(await raised_by(shop.look(name))) is kind
+                assert type(await raised_by(anext(watch_query(shop.look, name)))) is kind
 
 
 @pytest.mark.asyncio
