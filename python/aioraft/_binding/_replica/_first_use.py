@@ -38,8 +38,7 @@ class FirstUse:
 
     def is_unused(self) -> bool:
         """Return whether the state machine can still be rolled back. Once this is False, it stays so."""
-        if not self._is_in_use and self._driver is not None and self._driver.is_machine_in_use:
-            self._mark_in_use()
+        self._follow_driver()
         return not self._is_in_use
 
     def was_rejected(self, index: int) -> bool:
@@ -64,7 +63,7 @@ class FirstUse:
 
         Call this only once the node has restored its state: a rejected build must not lock out the previous one.
         """
-        self.is_unused()  # it asks the driver
+        self._follow_driver()
         self._is_accepted = True
         self._store()
         self._review_when_led()
@@ -77,6 +76,11 @@ class FirstUse:
         if self.is_unused() and leader is None:
             with contextlib.suppress(NodeClosedError, FatalError):
                 self._driver.wait_leadership(leadership_version).add_done_callback(self._review_when_led)
+
+    def _follow_driver(self) -> None:
+        """Count the state machine as in use if the driver knows that the cluster began with it, or has used it."""
+        if not self._is_in_use and self._driver is not None and self._driver.is_machine_in_use:
+            self._mark_in_use()
 
     def _mark_in_use(self) -> None:
         self._is_in_use = True
