@@ -125,6 +125,23 @@ def _check_exposure(what: str, host: str, *, insecure: bool) -> None:
     )
 
 
+# Refusing a new cluster
+
+_BOOTSTRAP_WAIT_S = 5.0
+"""Twice the time for which a new node listens for an existing cluster, before it bootstraps one."""
+
+
+async def wait_for_bootstrap_refusal(driver: DriverHandle) -> None:
+    """Raise `FatalError` if this single node is about to bootstrap a cluster for which its build is unfit (rule E31).
+
+    Return once it has applied an entry of an existing cluster. A node that has lost its disk may do neither (rule M5),
+    so the wait is limited.
+    """
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_BOOTSTRAP_WAIT_S):
+            await driver.wait_applied(0)
+
+
 # Log lines after the start
 
 _has_warned_of_memory = False

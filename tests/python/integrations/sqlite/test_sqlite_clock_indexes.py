@@ -193,6 +193,17 @@ async def test_a_node_joins_a_cluster_that_has_such_an_index(is_compacted, tmp_p
 
 @pytest.mark.slow
 @pytest.mark.asyncio
+async def test_a_node_that_only_joins_starts_before_it_is_added(tmp_path):
+    config = aioraft.Config(join_only=True)
+    node = aioraft.Node(
+        id=2, members={2: "127.0.0.1:0"}, data_dir=tmp_path, state_machine=diary(TABLE + INDEX), config=config
+    )
+    async with asyncio.timeout(4), node:
+        assert node.status().leader is None
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
 async def test_a_backup_with_such_an_index_is_restored(tmp_path):
     kind = diary(TABLE + INDEX)
     with as_earlier_release():
