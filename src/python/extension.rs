@@ -32,6 +32,10 @@ pub mod _core {
     #[pymodule_export]
     use crate::bridge::convert::settings::check_tls;
     #[pymodule_export]
+    use crate::bridge::key_outcomes::recorder::OutcomeRecorder;
+    #[pymodule_export]
+    use crate::bridge::key_outcomes::request_digest::hash_request;
+    #[pymodule_export]
     use crate::bridge::node::claims::Claims;
     #[pymodule_export]
     use crate::bridge::node::groups::Groups;
@@ -49,6 +53,8 @@ pub mod _core {
     use crate::bridge::state_machine::batch_progress::TrackedEntries;
     #[pymodule_export]
     use crate::bridge::state_machine::entry::Entry;
+    #[pymodule_export]
+    use crate::bridge::state_machine::outcome_records::record_outcomes;
     #[pymodule_export]
     use crate::bridge::state_machine::query_caller::QueryCaller;
     #[pymodule_export]

@@ -139,6 +139,9 @@ class EmbeddedDatabase(Protocol):
         """
         ...
 
+    def call_before_commits(self, record: Callable[[Sequence[Entry], Sequence[object]], object]) -> None:
+        """From now on, call `record` before each commit, on its thread, with entries and the outcomes of the first."""
+
     def begin_slow_write(self, entry: Entry) -> SlowWrite:
         """Prepare to apply an entry in a thread. Until `finish_slow_write`, only queries may run beside it."""
         ...

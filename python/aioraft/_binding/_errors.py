@@ -320,15 +320,15 @@ class OutcomeUnknownError(ProposalError, TimeoutError):
 class AppliedWithoutResultError(ProposalError):
     """The proposal was applied exactly once, and its result is not known here.
 
-    This node learned of it from a snapshot, which holds no results; or an earlier call had the same `key`.
+    This node learned of a call without a `key` from a snapshot; or the call is a retry, and the first result with its
+    `key` is not kept.
     """
 
     outcome: Outcome | None = Outcome.APPLIED_WITHOUT_RESULT
 
     accepted: bool | None = None
-    """After `propose` with a `key`: True if `apply` returned for the key's first command, and False if it raised. None
-    if this is unknown, for example after the node restarts; in that case, read the state to find out. Always None for
-    other calls."""
+    """After a call with a `key`: True if the key's first call has returned, and False if it was rejected. None for a
+    call without a key, and in the rare cases in which this node does not know (docs/guide/retries.md)."""
 
     def __init__(self, message: str, index: int) -> None:
         """`index` is the log index at or before which it was applied."""
@@ -391,8 +391,9 @@ class JobError(RaftError):
 
 
 class KeyReusedError(ProposalError):
-    """The idempotency key was already used by a call with a different function, object key or `fingerprint`. That call
-    was applied, and `outcome` refers to it. This call was not applied, and a retry would not be applied either.
+    """The idempotency key, or a job's ID, belongs to another request: one with another operation, or with other data or
+    another `fingerprint`. That request was applied, and `outcome` refers to it. This one was not applied, and its retry
+    would not be applied either.
     """
 
     outcome: Outcome | None = Outcome.APPLIED_WITHOUT_RESULT

@@ -278,6 +278,10 @@ class Store:
         with self._writer_lock:
             return self.wal.is_checkpoint_urgent()
 
+    def call_before_commits(self, record: Callable[[Sequence[Entry], Sequence[object]], object]) -> None:
+        """See `EmbeddedDatabase`."""
+        self._transactions.record_outcomes = record
+
     def checkpoint(self) -> None:
         """Copy the WAL into the database file. `Wal` remembers a failure, and raises it at the next write."""
         try:

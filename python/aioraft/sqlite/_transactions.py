@@ -134,6 +134,8 @@ class Transactions:
         self._writer = writer
         self._isolation_of = isolation_of
         self._transaction = _Transaction(path, writer, readers)
+        self.record_outcomes: Callable[[Sequence[Entry], Sequence[object]], object] = lambda _entries, _outcomes: None
+        """Called before each commit of commands: see `EmbeddedDatabase.call_before_commits`."""
 
     # Commands
 
@@ -199,6 +201,7 @@ class Transactions:
             return outcomes
         with self._transaction:
             self._begin_entry(entries[0])
+            self.record_outcomes(entries, [error])
         return [error]
 
     def _apply_into(self, outcomes: list[object], entries: Sequence[Entry], until_s: float) -> None:
@@ -223,6 +226,7 @@ class Transactions:
                 if writer.has_changed_schema or writer.must_commit or now() >= until_s:
                     tracked.stop()
                     break
+            self.record_outcomes(entries, outcomes)
 
     def _apply_one(self, entry: Entry) -> object:
         """Call the state machine's `apply` within a savepoint, and return its result or exception."""

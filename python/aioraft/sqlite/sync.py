@@ -46,13 +46,14 @@ class Connection(Proxy):
         *,
         recursive: bool = False,
         key: str | None = None,
+        fingerprint: str | bytes | None = None,
         holding: Holding | None = None,
         timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> Result[Row]:
         """Like `aioraft.sqlite.Connection.executemany`. It reads `parameters` on the calling thread."""
         request = RequestBuilder(is_write=True).add(sql, parameters, recursive=recursive)
         # `_run` calls this with the asynchronous connection on the node's event loop, and blocks for the result.
-        result: Result[Row] = self._run(lambda target: target._write(request, key, holding, timeout))[0]
+        result: Result[Row] = self._run(lambda target: target._write(request, key, fingerprint, holding, timeout))[0]
         return result
 
     if TYPE_CHECKING:  # `blocking` would keep only the first overload

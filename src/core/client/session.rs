@@ -21,6 +21,7 @@ use super::status::ClientStatus;
 use crate::app_channel::{
     CallEnd, Completion, Failure, Fatal, LeaderWatch, Leadership, Proposal, Request, Status, Token,
 };
+use crate::compat::release_0_6;
 use crate::engine::NodeId;
 use crate::log_limiter::LogLimiter;
 use crate::messages::Address;
@@ -784,7 +785,7 @@ impl<C: Connection> Client<C> {
                     refused.push((number, Failure::TooLong { reason }));
                 } else {
                     link.put_floor(floor);
-                    link.put(&proposal.request(number));
+                    link.put(&release_0_6::request_for(link.host.capabilities, proposal.request(number)));
                 }
             }
             // Reads wait while the host may be behind this client (rule W2), and while a change of hosts waits for the

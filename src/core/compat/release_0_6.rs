@@ -2,8 +2,9 @@
 //!
 //! Delete this module, and its callers' calls, when [`Release::OLDEST_PEER`] is raised.
 
-use crate::messages::client::{ReadFailure, Reply};
+use crate::messages::client::{ClientRequest, ReadFailure, Reply};
 use crate::messages::release::{Capabilities, Capability, Release};
+use crate::state::command::REQUEST_DIGEST_LEN;
 
 /// The release of a sender whose Hello ends before that field. It has no capabilities.
 pub(crate) const RELEASE: Release = Release(0, 6, 0);
@@ -29,6 +30,17 @@ pub fn reply_for(client: Capabilities, reply: Reply<'_>) -> Reply<'_> {
         }
         reply => reply,
     }
+}
+
+/// Returns `request` in the form that a host with these capabilities can read.
+pub(crate) fn request_for(host: Capabilities, request: ClientRequest<'_>) -> ClientRequest<'_> {
+    if let ClientRequest::Propose { number, kind, payload } = request
+        && let Some(kind) = kind.without_request_digest()
+        && !host.has(Capability::RequestDigests)
+    {
+        return ClientRequest::Propose { number, kind, payload: payload.get(REQUEST_DIGEST_LEN..).unwrap_or_default() };
+    }
+    request
 }
 
 /// Whether a [`Reply::NoGroup`] from a host with these capabilities stands for [`ReadFailure::NoReplica`], although it

@@ -9,6 +9,7 @@
 //! | `test_doubles` | simulated machines, network faults, and a driver without Raft |
 //! | `calls` | the bookkeeping of pending calls |
 //! | `state_machine` | calls the user's state machine: `apply`, queries, snapshots and upgrades |
+//! | `key_outcomes` | the outcomes of commands with an idempotency key, for their retries |
 //! | `tables` | the data of the ready-made objects |
 //! | `logging` | passes tracing's events to Python's `logging` |
 //! | `convert` | conversions of arguments, results and errors |
@@ -29,6 +30,7 @@ pub mod admin;
 pub mod asyncio;
 pub mod calls;
 pub mod convert;
+pub mod key_outcomes;
 pub mod logging;
 pub mod node;
 pub mod process;

@@ -9,7 +9,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "BackupReader", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "check_tls", "cluster_of_backup", "copy_result", "copy_result_in_batch", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inherited_files", "inspect", "is_sigterm_deferred", "leak", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "BackupReader", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "OutcomeRecorder", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "check_tls", "cluster_of_backup", "copy_result", "copy_result_in_batch", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "hash_request", "import_errors", "inherited_files", "inspect", "is_sigterm_deferred", "leak", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_kernel_file", "record_outcomes", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -478,11 +478,11 @@ class DriverHandle:
         """
         See `begin_query`.
         """
-    def first_call(self, /, digest: "bytes", duplicate: "int") -> tuple[int, bool, bytes | None] | None:
+    def first_call(self, /, digest: "bytes", duplicate: "int") -> tuple[int, bool, bytes | None, bytes, bytes | None] | None:
         """
         For nodes: what became of the first command with the key of this `digest`, of which the entry at index
-        `duplicate` is a duplicate. Returns that command's index, whether `apply` has accepted it, and what
-        `aioraft._binding._wire._idempotency_cache.keep` has made of its outcome, or None if that is not known.
+        `duplicate` is a duplicate. Returns the fields of `aioraft._binding._wire._first_calls.FirstCall`, or None if
+        that command is not known.
         """
     @property
     def first_command_obstacle(self, /) -> str | None:
@@ -659,7 +659,7 @@ class DriverHandle:
         Raises TypeError if `data` is not bytes, and `ProposalTooLargeError`. The future fails with
         `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
         `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
-        the same `key`, which `aioraft._binding._wire._entries` encodes, only the first is applied; the others fail with
+        the same `key`, which `aioraft._binding._wire._keys` encodes, only the first is applied; the others fail with
         `AppliedWithoutResultError`. `fence` has the owner, the number and the token of a claim: unless that holds at the
         command's entry, the future fails with `LockLostError`.
         """
@@ -843,6 +843,11 @@ class DriverHandle:
         Store `memo` in the log, in place of an earlier one of this name. The next run gets it in `begin` of its checks.
         It may be called inside `apply`, and while the node closes.
         """
+    def sync_outcomes(self, /) -> None:
+        """
+        Make the outcomes of idempotency keys survive a power failure, before the state that their commands have changed
+        does. This blocks, and any thread may call it.
+        """
     def time_out_query(self, /, token: "int", reason: "str") -> None:
         """
         For nodes: end a client's query with `ReadTimeoutError`.
@@ -923,10 +928,15 @@ class Entry:
         """
         Equal entries have equal hashes.
         """
-    def __new__(cls, /, index: "int", term: "int", data: "bytes", timestamp: "float" = 0.0, *, wall_time: "float | None" = None, timestamp_ns: "int | None" = None, kind: "int" = 1, version: "int" = 1) -> Entry: ...
+    def __new__(cls, /, index: "int", term: "int", data: "bytes", timestamp: "float" = 0.0, *, wall_time: "float | None" = None, timestamp_ns: "int | None" = None, kind: "int" = 1, version: "int" = 1, _level: "int" = ...) -> Entry: ...
     def __repr__(self, /) -> str:
         """
         The entry without its data, which must not appear in logs and tracebacks.
+        """
+    @property
+    def _level(self, /) -> int:
+        """
+        Private: the level of the release of aioraft whose rules the entry follows; 0 for those of 0.6.0.
         """
     @property
     def data(self, /) -> bytes:
@@ -1198,6 +1208,19 @@ class Machines:
         """
 
 @final
+class OutcomeRecorder:
+    """
+    The outcomes of one log's commands with an idempotency key. Any thread may use it. Private.
+
+    `keep` gets a result or an exception, and whether it is a result. It returns the encoded outcome and the pickle of
+    the result, or None for each that is not kept. Without `keep`, only the verdicts are kept.
+
+    `journal` is the directory for a state machine that stores its own state, through the entry `durable_index`. `warn`
+    gets the reason whenever writing there begins to fail. Raises OSError if it cannot be read.
+    """
+    def __new__(cls, /, *, keep: "object", journal: "str | None", durable_index: "int", warn: "object") -> OutcomeRecorder: ...
+
+@final
 class ProposalOptions:
     """
     How `DriverHandle.propose_in_task` and `propose_many` propose a command. It is immutable, so most proposals share
@@ -1205,7 +1228,7 @@ class ProposalOptions:
 
     - `kind` becomes `Entry.kind`. It is unused with a `key`, because such a command has a kind of its own.
     - `key`: of all commands with the same key, only the first is applied, and the others fail with
-      `AppliedWithoutResultError`. `aioraft._binding._wire._entries` encodes it.
+      `AppliedWithoutResultError`. `aioraft._binding._wire._keys` encodes it.
     - `unchecked`: a client's host checks the command first, and may fail it with `DeclinedError`.
     - `fence`: the owner, the number and the token of a claim. Unless that claim holds its lock at the command's entry,
       the call fails with `LockLostError`.
@@ -1490,6 +1513,12 @@ def end_by_sigterm() -> None:
     End this process now, as SIGTERM does. Private.
     """
 
+def hash_request(data: "bytes", seed: "int", /) -> int:
+    """
+    Return a hash of `data` in 64 bits, which is never 0, and the same in every process and release. Another `seed`
+    gives an unrelated one. Private.
+    """
+
 def import_errors() -> None:
     """
     Look up all exceptions that the extension module raises. Private.
@@ -1590,6 +1619,12 @@ def read_kernel_file(path: "str") -> str | None:
     """
     Return the text of a file in /proc or /sys, or None if it cannot be read. This keeps the GIL: otherwise the event
     loop would wait for a busy thread at each of the system calls. Private.
+    """
+
+def record_outcomes(recorder: "OutcomeRecorder", entries: Iterable[bytes | bytearray | memoryview], outcomes: Iterable[bytes | bytearray | memoryview], /) -> None:
+    """
+    Record the results or exceptions of the first `entries` of a batch, and write them to the journal. A state machine
+    that calls this before it commits them loses no outcome if its process is killed. Any thread may call it. Private.
     """
 
 def recorded(data_dir: "str") -> dict[str, Any] | None:

@@ -29,6 +29,7 @@ from .._errors import (
     describe_type,
     safe_repr,
 )
+from .._input_copies import copy_data
 from .._log._backpressure import as_items
 from .._log._claims import Claims, next_leadership_change
 from .._log._commits import Commits
@@ -50,6 +51,7 @@ from .._runtime._failure_backoff import (
 from .._runtime._tracing import tracing
 from .._state_machine import StateMachine, check_version
 from .._wire._entries import Data
+from .._wire._keys import KeyedRequest
 from .._wire._metrics import LockMetrics, Metrics
 from .._wire._metrics import from_driver as metrics_from_driver
 from .._wire._status import Status, from_driver, why_no_leader
@@ -70,6 +72,7 @@ class BatchOptions(TypedDict, total=False):
 
 class ProposeOptions(BatchOptions, total=False):
     key: str | None
+    fingerprint: str | bytes | None
 
 
 class QueryOptions(TypedDict, total=False):
@@ -331,6 +334,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         holding: Holding | None = None,
         result: object = None,
         needs: int | None = None,
+        fingerprint: str | bytes | None = None,
     ) -> Any:
         """Propose `data`, which every node applies once, and return what `apply` returned on this node.
 
@@ -346,11 +350,14 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Builtin containers, dataclasses and models in the result are copied right after this command, or after its batch
         if the state machine overrides `apply_batch`. A plain `Node` returns objects of other classes as they are.
 
-        `key`: an idempotency key. Of all proposals with the same key, on any node, only the first is applied, and the
-        others raise `AppliedWithoutResultError`. This makes it safe to retry a command after a crash, or when an HTTP
-        request is retried. The cluster remembers a key for `Config.key_lifetime`. The error's `accepted` indicates
-        whether `apply` accepted the first command, if this node knows. If the state machine has `keeps_results=True`, a
-        retry returns the first result or raises the first `ApplyError` instead, unless this node does not have it.
+        `key`: an idempotency key. Of all proposals with the same key, on any node, only the first is applied. This
+        makes it safe to retry a command after a crash, or when an HTTP request is retried. For `Config.key_lifetime`, a
+        retry gets the first outcome: with `keeps_results=True` its result or its `ApplyError`, and otherwise
+        `AppliedWithoutResultError`, whose `accepted` says whether `apply` returned or raised. A proposal with the same
+        key and other `data` raises `KeyReusedError`. See docs/guide/retries.md.
+
+        `fingerprint`: what identifies the request instead of `data`, such as the body of the HTTP request. Pass it if a
+        retry has other data than its first attempt, such as a new ID or time.
 
         `holding`: the grant of a lock, semaphore or election, a tick, or a term, from this same node, client or group.
         The proposal takes effect only if the grant, tick or term is still valid at the proposal's log position, so it
@@ -377,22 +384,29 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
           result.
         - `UnreadableResultError` (a subclass of both): applied, but its result cannot be serialized for a worker or
           client.
-        - `AppliedWithoutResultError`: applied, but this node learned of it from a snapshot; or `key` was used before.
+        - `AppliedWithoutResultError`: applied, but this node learned of it from a snapshot; or this is a retry, and its
+          first result is not kept.
+        - `KeyReusedError`: not applied, because `key` belongs to another request.
         - `LockLostError`: not applied, because `holding` had ended.
         - `NodeClosedError`, `FatalError`: see their `outcome`.
 
         Cancellation stops the wait, but not the proposal.
         """
         try:
+            keyed = None
+            if key is not None:
+                data = copy_data(data)
+                # The driver rejects anything but bytes, with advice.
+                keyed = KeyedRequest.of(key, data if isinstance(data, bytes) else b"", fingerprint)
             # Fast path: there is no result to convert, no version to wait for, and no span to record.
             if result is None and needs is None and not tracing.is_on:
-                return await self._log.propose(data, timeout, key, holding)
+                return await self._log.propose(data, timeout, keyed, holding)
             read = result_reader(result, is_applied=True)
             with tracing.tracer.call("propose"):
                 if needs is not None:
                     data = _to_bytes("propose", data)
                     timeout = await self._wait_to_propose(needs, resolve_timeout(timeout, self._config.propose_timeout))
-                return read(await self._log.propose(data, timeout, key, holding, result is not None))
+                return read(await self._log.propose(data, timeout, keyed, holding, result is not None))
         except Exception:
             # This pauses only after repeated failures, so that a caller's retry loop cannot block the event loop.
             await back_off_after_failures()

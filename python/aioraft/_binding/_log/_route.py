@@ -20,7 +20,7 @@ from .._config import Config
 from .._errors import ConfigError, FatalError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
 from .._memory import Budget
 from .._runtime._deadline import Deadline
-from .._wire._idempotency_cache import FirstCall
+from .._wire._first_calls import FirstCall
 from .._wire._moved import CopyMovedError
 from .._wire._version_reports import VersionReport
 from .._wire._watched_result import Answer
@@ -134,6 +134,11 @@ class Route(abc.ABC):
 
     # What differs between a replica and a session
 
+    @property
+    def decode_declared_result(self) -> Callable[[bytes], object] | None:
+        """Decodes a stored result to the type that the state machine declares, if calls here return such classes."""
+        return None
+
     @abc.abstractmethod
     async def key_lifetime(self, deadline: Deadline) -> float:
         """Return for how many seconds the cluster is to remember an idempotency key."""
@@ -142,7 +147,7 @@ class Route(abc.ABC):
     async def first_call(self, digest: bytes, repeat: int, deadline: Deadline) -> FirstCall | None:
         """Return the first call with the idempotency key of this `digest`. The entry at index `repeat` is its retry.
 
-        Return None if it is not known, for whatever reason. This raises no error: the retry has its outcome already.
+        Return None if it is not known. Raises `OutcomeUnknownError` if the host does not answer in time.
         """
 
     @abc.abstractmethod

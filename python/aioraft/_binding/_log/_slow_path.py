@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from ..._core import ProposalOptions
 from .._runtime._deadline import Deadline
-from .._wire._entries import check_key, encode_key
 from ._backpressure import wait_for_capacity
 from ._proposal import PlainCommand, Proposal, Request
 from ._route import Route
@@ -19,8 +18,8 @@ class SlowPath:
         self.route = route
         self._request = request
         self.deadline = deadline
-        self.key: bytes | None = None
-        """The encoded idempotency key of a `PlainCommand`, once `wait_until_ready` has returned."""
+        self.key = request.key if type(request) is PlainCommand else None
+        """The idempotency key of a state machine's command."""
 
     async def wait_until_ready(self, proposal: Proposal | None) -> Proposal:
         """Return the request's proposal when it may be submitted, which the caller must do before its next await.
@@ -51,9 +50,8 @@ class SlowPath:
         # The objects layer waits until all members can apply the request in some version, and encodes it in that one.
         if type(request) is not PlainCommand:
             return await self.route.required_backend().negotiate(request, declined, self.deadline)
-        if request.key is not None:
-            self.key = encode_key(check_key(request.key), await self.route.key_lifetime(self.deadline))
-        return Proposal(request, request.data, ProposalOptions(key=self.key, encode_result=request.has_typed_result))
+        key = None if request.key is None else request.key.encode(await self.route.key_lifetime(self.deadline))
+        return Proposal(request, request.data, ProposalOptions(key=key, encode_result=request.has_typed_result))
 
     async def _reserve_memory(self, proposal: Proposal) -> int:
         """Wait until all voters have memory for a proposal, and return how many bytes it counts for."""

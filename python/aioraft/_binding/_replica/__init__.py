@@ -7,6 +7,7 @@ The *driver* is the Rust side of a replica (`DriverHandle`). It runs Raft, and c
 | `_replica` | connects a state to a driver, and serves the calls of this process and of clients |
 | `_replica_context` | tells a running replica about its node and the other members |
 | `_driver_hooks` | lists what the driver uses of a replica |
+| `_key_outcomes` | keeps the outcomes of commands with an idempotency key |
 | `_first_catch_up` | makes stale reads wait until a new replica has caught up |
 | `_applier` | defines the interface of the object that applies the entries |
 | `_compared_machine` | applies entries to the application's state machine, and checks it for divergence |

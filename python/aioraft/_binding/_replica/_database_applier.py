@@ -14,7 +14,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from ..._core import DriverHandle, Entry, TrackedEntries
+from ..._core import DriverHandle, Entry, OutcomeRecorder, TrackedEntries, record_outcomes
 from .._embedded_database import SlowWrite
 from .._errors import FailedAfterCommit
 from .._log._route import Route
@@ -69,12 +69,14 @@ class DatabaseApplier(ComparedMachine):
     def step_method(self) -> Callable[[Sequence[Entry]], Sequence[object]]:
         return self._apply_step
 
-    def connect(self, driver: DriverHandle) -> None:
-        """Receive the driver, before it starts.
+    def connect(self, driver: DriverHandle, recorder: OutcomeRecorder) -> None:
+        """Receive the driver before it starts, and the recorder of the outcomes of commands with an idempotency key.
 
         Register this event loop as a user of SQLite, so that it pauses for a fork.
         """
         self._driver = driver
+        # A committed entry is never applied again, so its outcome must be written first (rule S6).
+        self._database.call_before_commits(functools.partial(record_outcomes, recorder))
         if runtime.has_threads:
             fork_gate.add_running_loop()
 
@@ -191,7 +193,7 @@ class DatabaseApplier(ComparedMachine):
         ended: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         thread = WriterThread(on_end=functools.partial(self._end_checkpoint, ended))
         try:
-            thread.start("aioraft-checkpoint", self._database.checkpoint)
+            thread.start("aioraft-checkpoint", self._checkpoint)
         except ThreadShortage as shortage:  # the WAL grows, and the next write tries again
             self._checkpoint_warning.log(shortage)
             return
@@ -199,6 +201,11 @@ class DatabaseApplier(ComparedMachine):
         self.checkpoint = ended
         self.pause_grace.begin_pause()
         self._driver.pause_entries()
+
+    def _checkpoint(self) -> None:
+        """In a thread: sync the outcomes of the WAL's entries, and then copy the WAL into the database file."""
+        self._driver.sync_outcomes()
+        self._database.checkpoint()
 
     def _end_checkpoint(self, ended: asyncio.Future[object]) -> None:
         """Wake the reads that wait for the checkpoint, and resume the entries.

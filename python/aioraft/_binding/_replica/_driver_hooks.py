@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Sequence
 
-from ..._core import Entry
+from ..._core import Entry, OutcomeRecorder
 from .._wire._outcomes import ServingReplica
 from ._checks._apply_failures import ApplyFailures
 from ._checks._restart_replay_check import ReplayCheck
@@ -39,8 +39,8 @@ class DriverHooks:
     row_checks: RowChecks | None
     is_fault: Callable[[BaseException], bool] | None
     """Gets each exception of `apply`, and returns whether that is a fault of this host, which stops the replica."""
-    keep_outcome: Callable[[object, bool], bytes | None] | None
-    """Gets the outcome of each command with a key, and whether that is a result. Returns what retries get."""
+    recorder: OutcomeRecorder
+    """Gets the outcome of each command with an idempotency key."""
     on_exception: Callable[[BaseException, int, int], bool] | None
     """Gets each exception that is a command's result, with its index and wall time. Returns whether it is declared."""
     on_client_error: Callable[[BaseException, int], bytes]

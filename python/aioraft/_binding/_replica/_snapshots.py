@@ -58,7 +58,7 @@ def take(driver: DriverHandle, machine: StateMachine[Any], capture: Capture) -> 
     try:
         with slow_snapshots.timing(capture):
             if capture.is_metadata_snapshot:
-                taken = TakenSnapshot(_make_durable(machine, capture), is_live=False)
+                taken = TakenSnapshot(_make_durable(driver, machine, capture), is_live=False)
             else:
                 taken = machine._aioraft_take_snapshot()
             if taken.is_live:
@@ -77,7 +77,7 @@ def take(driver: DriverHandle, machine: StateMachine[Any], capture: Capture) -> 
             raise
 
 
-def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
+def _make_durable(driver: DriverHandle, machine: StateMachine[Any], capture: Capture) -> SnapshotData:
     """Call `make_durable`, for a snapshot that records only a position in the log, because the state stores itself.
 
     Return that snapshot's empty content, or a function that returns it after waiting for the disk. The snapshot lets
@@ -86,6 +86,7 @@ def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
     wait: Any = machine.make_durable()
     capture.set_position(*machine.durable_applied() or (0, 0))
     if wait is None:
+        driver.sync_outcomes()
         # This hook does nothing in production. A test learns from it what a power failure would leave.
         runtime.note_durable_state()
         return b""
@@ -94,6 +95,7 @@ def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
 
     def content() -> bytes:
         """In a thread: wait until the state is durable, and return the empty content."""
+        driver.sync_outcomes()
         if _is(returned := wait(), Awaitable, AsyncIterable, Generator):
             raise TypeError(f"the function from make_durable() returned {describe_type(returned)}, which is not run")
         runtime.note_durable_state()

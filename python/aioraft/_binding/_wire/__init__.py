@@ -3,14 +3,15 @@ clients.
 
 | module | what it does |
 |---|---|
-| `_entries` | defines the kinds of log entries, and encodes idempotency keys |
+| `_entries` | defines the kinds of log entries |
+| `_keys` | encodes an idempotency key, and tells a retry from another request |
 | `_digest_reports` | encodes the entry in which a node reports the digests of its state |
 | `_row_checks` | defines the messages with which replicas compare the rows of their databases |
 | `_host_info_queries` | encodes the queries that a client sends its host about that node |
 | `_outcomes` | encodes results and errors for clients, and decodes them there |
 | `_declared_errors` | lets the exceptions that `raises=` declares reach a client with their own class |
 | `_remote_tracebacks` | sends a client the frames of an undeclared exception |
-| `_idempotency_cache` | encodes the outcome of the first command with an idempotency key, for its retries |
+| `_first_calls` | encodes the outcome of the first command with an idempotency key, for its retries |
 | `_watched_result` | defines the answer to a watched query |
 | `_in_process_result_copy` | copies a result within a process, with its original classes |
 | `_version_reports` | defines a replica's report on the next version upgrade |

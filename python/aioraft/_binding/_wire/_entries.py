@@ -1,8 +1,7 @@
-"""The kinds of log entries, the two parts of a log index, and the encoding of idempotency keys."""
+"""The kinds of log entries, the two parts of a log index, and what a valid idempotency key is."""
 
 from __future__ import annotations
 
-import hashlib
 from typing import Final, TypeAlias
 
 from .._errors import (
@@ -29,7 +28,8 @@ UPGRADE: Final = 12
 REGISTER_OBJECTS: Final = b"\x01d"
 """The header of the `OBJECT` entry that declares ready-made objects and their types. It stores no values."""
 
-_DIGEST_BYTES: Final = 16
+RELEASE_LEVEL: Final = 10
+"""The level of this release. Its rules apply to an entry whose `_level` is at least this (rule R2)."""
 
 UNREACHABLE_INDEX: Final = 2**64 - 1
 """An index that no log reaches. So a wait for it ends only when the node ends, with the node's error."""
@@ -55,18 +55,3 @@ def check_key(key: str) -> str:
     if not key:
         raise ConfigError("key = '': give each request a unique key, or None; nothing was proposed")
     return key
-
-
-def digest_in(encoded_key: bytes) -> bytes:
-    """Return the digest that identifies an idempotency key, given the result of `encode_key`."""
-    return encoded_key[:_DIGEST_BYTES]
-
-
-def encode_key(key: str, lifetime: float) -> bytes:
-    """Encode an idempotency key: a digest of `key`, and how long the cluster remembers it.
-
-    These bytes precede the command in its entry. If two keys had the same digest, the second command
-    would be dropped as a duplicate. With 128 bits, that is practically impossible.
-    """
-    digest = hashlib.blake2b(key.encode("utf-8", "surrogatepass"), digest_size=_DIGEST_BYTES).digest()
-    return digest + round(lifetime * 1e9).to_bytes(8, "little")

@@ -73,6 +73,8 @@ class FindFirstCall(NamedTuple):
     """The digest of the key."""
     repeat: int
     """The index of the duplicate entry."""
+    has_request_digest: bool = True
+    """Whether the answer includes that field. Release 0.6.0 neither sends nor reads it."""
 
 
 class ReportVersion(NamedTuple):
@@ -131,8 +133,8 @@ def encode_query(query: NodeQuery | ReplicaQuery) -> bytes:
             return ABOUT_NODE + b"c%d" % ticket
         case Operate(call):
             return ABOUT_NODE + b"o" + call.encode()
-        case FindFirstCall(digest, repeat):
-            return ABOUT_NODE + f"f{digest.hex()}/{repeat}".encode()
+        case FindFirstCall(digest, repeat, has_request_digest):
+            return ABOUT_NODE + f"{'F' if has_request_digest else 'f'}{digest.hex()}/{repeat}".encode()
         case ReportVersion(needed):
             return ABOUT_NODE + b"v%d" % needed
 
@@ -154,9 +156,9 @@ def decode_node_query(data: bytes) -> NodeQuery | ReplicaQuery:
     text = data.removeprefix(ABOUT_NODE).decode()
     if text.startswith("o"):
         return Operate(text[1:])
-    if text.startswith("f"):
+    if text.startswith(("f", "F")):
         digest, _, repeat = text[1:].partition("/")
-        return FindFirstCall(bytes.fromhex(digest), int(repeat))
+        return FindFirstCall(bytes.fromhex(digest), int(repeat), has_request_digest=text[0] == "F")
     if text.startswith("v"):
         return ReportVersion(int(text[1:]))
     if text.startswith("s"):

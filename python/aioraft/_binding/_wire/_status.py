@@ -292,6 +292,9 @@ class Status:
     """What this node's application is running while it is stalled, such as "entry 42" or "a query"; otherwise None."""
     machine: MachineStatus | None = None
     """The node's state machines; None if it has none, briefly after startup, and in the status of a group."""
+    gate_held_by: tuple[int, ...] = ()
+    """The members that last ran the previous release of aioraft. While there is one, the cluster behaves as that
+    release did, and can be rolled back to it."""
 
     @property
     def voters(self) -> int:
@@ -336,9 +339,11 @@ def from_driver(figures: dict[str, Any]) -> Status:
     health = figures.pop("group_health")
     memory = figures.pop("memory")
     machine = figures.pop("machine")
+    gate_held_by = tuple(figures.pop("gate_held_by"))
     return Status(
         **figures,
         peers=peers,
+        gate_held_by=gate_held_by,
         groups=None if groups is None else GroupCounts(**groups),
         group_health=None if health is None else GroupHealth(**health),
         memory=None if memory is None else MemoryStatus(**memory),

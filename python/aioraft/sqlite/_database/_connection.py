@@ -24,8 +24,10 @@ from ..._binding._runtime._failure_backoff import (
     iterator_with_failure_backoff,
     methods_with_failure_backoff,
 )
+from ..._binding._runtime._tracing import tracing
 from ._errors import RowCountError, note_row, sql_error_in
 from ._format import MARKER_LEVEL, Table, decode_answer, marked
+from ._keys import keyed_request
 from ._migrations import Plan
 from ._migrator import Migrator
 from ._requests import RequestBuilder
@@ -114,13 +116,14 @@ class Connection:
         expect: int | None = None,
         recursive: bool = False,
         key: str | None = None,
+        fingerprint: str | bytes | None = None,
         holding: Holding | None = None,
         timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> Result[Row]:
         """Run one statement on every node. See `Statement` and `batch` for the arguments and errors."""
         try:
             request = RequestBuilder(is_write=True).add(sql, [parameters], expect, recursive=recursive)
-            return (await self._write(request, key, holding, timeout))[0]
+            return (await self._write(request, key, fingerprint, holding, timeout))[0]
         except Exception:
             # This pauses if calls keep failing at once, so that a retry loop cannot block the event loop.
             await back_off_after_failures()
@@ -133,6 +136,7 @@ class Connection:
         *,
         recursive: bool = False,
         key: str | None = None,
+        fingerprint: str | bytes | None = None,
         holding: Holding | None = None,
         timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> Result[Row]:
@@ -141,40 +145,53 @@ class Connection:
         If an item fails, the `sqlite3.Error` has a note such as "in row 2 of 3".
         """
         request = RequestBuilder(is_write=True).add(sql, parameters, recursive=recursive)
-        return (await self._write(request, key, holding, timeout))[0]
+        return (await self._write(request, key, fingerprint, holding, timeout))[0]
 
     @has_own_backoff
     async def batch(
         self,
         *statements: Statement,
         key: str | None = None,
+        fingerprint: str | bytes | None = None,
         holding: Holding | None = None,
         timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> list[Result[Row]]:
         """Run the statements atomically, as one log entry, and return a result for each.
 
-        Each statement sees the changes of the earlier ones, and no other write comes between them. `key`, `holding` and
-        `timeout` are as for `Node.propose`: a retry with the same key has the same outcome as the first call.
+        Each statement sees the changes of the earlier ones, and no other write comes between them.
+
+        `key`, `fingerprint`, `holding` and `timeout` are as for `Node.propose`. A retry with the same key has the same
+        outcome as the first call. It must have the same statements, apart from their layout and comments, and the same
+        parameters or `fingerprint`.
 
         Raises:
         - `sqlite3.Error`, including `RowCountError`: nothing has changed.
         - `NotCommittedError` (`MigrationError`, `ProposalTimeoutError`, `ProposalTooLargeError`), `LockLostError`:
           nothing has changed.
         - `OutcomeUnknownError`: all statements may take effect, or none. Retry only with the same `key`.
-        - `AppliedWithoutResultError`: the batch has run, but this node does not have its result or error.
+        - `KeyReusedError`: nothing has changed, because `key` belongs to another write.
+        - `AppliedWithoutResultError`: the batch has run, but this node does not have its result or error. With a `key`,
+          `accepted` says whether it has succeeded.
         - `NodeClosedError`, `FatalError`: see their `outcome`.
 
         Cancellation stops the wait, but not the write.
         """
         try:
-            return await self._write(RequestBuilder(is_write=True).add_all(statements), key, holding, timeout)
+            return await self._write(
+                RequestBuilder(is_write=True).add_all(statements), key, fingerprint, holding, timeout
+            )
         except Exception:
             # This pauses if calls keep failing at once, so that a retry loop cannot block the event loop.
             await back_off_after_failures()
             raise
 
     async def _write(
-        self, request: RequestBuilder, key: str | None, holding: Holding | None, timeout: Timeout
+        self,
+        request: RequestBuilder,
+        key: str | None,
+        fingerprint: str | bytes | None,
+        holding: Holding | None,
+        timeout: Timeout,
     ) -> list[Result[Row]]:
         """Propose a write once the migrations have run, and return the result of each statement.
 
@@ -182,6 +199,7 @@ class Connection:
         """
         node = self._node
         command = request.encode()
+        keyed = None if key is None else keyed_request(request.steps, key, fingerprint)
         if self._migrated_log is not node._log:
             # This reports an error of the wait as that of a write which was certainly not committed.
             with before_sending("the write"):
@@ -193,7 +211,8 @@ class Connection:
         if self._lowest_level >= MARKER_LEVEL:
             command = marked(command)
         try:
-            answer = await node.propose(command, key=key, holding=holding, timeout=timeout)
+            with tracing.tracer.call("propose"):
+                answer = await node._log.propose(command, timeout, keyed, holding)
         except ApplyError as error:
             _raise_sql_error(error.__cause__, request)
             raise

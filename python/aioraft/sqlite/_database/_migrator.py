@@ -309,7 +309,8 @@ class Migrator:
         self._attempts[name] += 1
         self._running = migration
         try:
-            await self._node.propose(command, key=key, timeout=None)
+            # The fingerprint makes the marked and the unmarked command the same request.
+            await self._node.propose(command, key=key, fingerprint=command_digest, timeout=None)
             _log.info("migration %r is applied", name)
         except (AppliedWithoutResultError, OutcomeUnknownError, ProposalTimeoutError):
             pass  # the next read shows whether it has run

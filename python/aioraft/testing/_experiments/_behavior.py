@@ -75,6 +75,7 @@ def repeat_commands(commands: Sequence[Entry], after: Entry) -> list[Entry]:
                 wall_time=None if after.wall_time is None else after.wall_time + delay_ns / 1e9,
                 kind=command.kind,
                 version=after.version,
+                _level=command._level,
             )
         )
     return repeated

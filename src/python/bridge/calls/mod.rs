@@ -7,13 +7,11 @@
 //! | `outbox` | batches the proposals, and the reads, that are made together |
 //! | `cursor_waiters`, `leadership` | calls that wait for an applied index; the leadership as the application sees it |
 //! | `fresh_entries` | the entries that were just applied, for the readers of `commits()` |
-//! | `idempotency_cache` | the outcomes of commands with an idempotency key, for their retries |
 //! | `routes_and_leases` | where a group's calls go, the numbers of claims, and the margins of leases |
 //! | `stats` | counts and times calls |
 
 pub mod cursor_waiters;
 pub mod fresh_entries;
-pub mod idempotency_cache;
 pub mod leadership;
 pub mod outbox;
 pub mod pending;

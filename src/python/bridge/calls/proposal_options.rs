@@ -11,7 +11,7 @@ use crate::bridge::convert::payload::Fence;
 ///
 /// - `kind` becomes `Entry.kind`. It is unused with a `key`, because such a command has a kind of its own.
 /// - `key`: of all commands with the same key, only the first is applied, and the others fail with
-///   `AppliedWithoutResultError`. `aioraft._binding._wire._entries` encodes it.
+///   `AppliedWithoutResultError`. `aioraft._binding._wire._keys` encodes it.
 /// - `unchecked`: a client's host checks the command first, and may fail it with `DeclinedError`.
 /// - `fence`: the owner, the number and the token of a claim. Unless that claim holds its lock at the command's entry,
 ///   the call fails with `LockLostError`.

@@ -96,7 +96,7 @@ macro_rules! status_as_dict {
 
 aioraft_core::counter_table!(status_as_dict {
     cluster, id, address, version, role, term, leader, trouble, impairment, voters_trouble, difference,
-    standing, failed_jobs, unswitched_logs, stall,
+    standing, failed_jobs, unswitched_logs, stall, gate_held_by,
     machine => machine.map(AsDict),
     machine_version, known_version,
     retention_ns => (retention_ns > 0).then_some(retention_ns),

@@ -14,7 +14,6 @@ use crate::bridge::asyncio::futures::Future;
 use crate::bridge::asyncio::time_budget::Share;
 use crate::bridge::calls::cursor_waiters::CursorWaiters;
 use crate::bridge::calls::fresh_entries::FreshEntries;
-use crate::bridge::calls::idempotency_cache::{IdempotencyCache, Stretch};
 use crate::bridge::calls::leadership::ObservedLeadership;
 use crate::bridge::calls::outbox::Outbox;
 use crate::bridge::calls::pending::{Call, PendingCalls, Waiter};
@@ -80,24 +79,11 @@ pub struct State {
     pub stats: CallStats,
     /// In a replica of a group: where its calls are counted for the node's metrics too.
     pub node_stats: Option<Arc<Mutex<CallStats>>>,
-    /// The outcomes of keyed commands. A node shares this with its groups, so that one limit holds for all.
-    pub idempotency_cache: Arc<Mutex<IdempotencyCache>>,
-    /// Which of those belong to this log, since its last restored snapshot or the last entry that it skips.
-    pub stretch: Stretch,
-    /// The last entry that an operator has ordered this node to skip (rule E4). It may have used a key again, so the
-    /// outcomes of earlier entries are not remembered.
-    pub last_skip: u64,
     /// The last [`Completion::ReadableFrom`](crate::app_channel::Completion::ReadableFrom).
     pub readable_from: Option<u64>,
 }
 
 impl State {
-    /// Forgets what became of this log's commands with idempotency keys so far. The cache finds an outcome only under
-    /// the `stretch` with which it was stored.
-    pub fn begin_stretch(&mut self) {
-        self.stretch = self.idempotency_cache.lock().new_stretch();
-    }
-
     /// Removes the waiter of `token`, whose call ended at `now_ns`, and counts the call.
     pub fn end_waiter(&mut self, token: Token, outcome: CallOutcome, now_ns: u64) -> Option<Waiter> {
         let waiter = self.calls.take(token)?;

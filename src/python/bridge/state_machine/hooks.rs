@@ -2,6 +2,8 @@
 
 use pyo3::prelude::*;
 
+use crate::bridge::key_outcomes::recorder::OutcomeRecorder;
+
 /// `DriverHooks` of `aioraft._binding._replica._driver_hooks`, which documents the fields.
 ///
 /// The default has no hook. It is for a state machine without a replica: that of a client, or of `raft_simulation`.
@@ -18,7 +20,7 @@ pub struct DriverHooks {
     pub(super) comparison: Option<Py<PyAny>>,
     pub(super) row_checks: Option<Py<PyAny>>,
     pub(super) is_fault: Option<Py<PyAny>>,
-    pub(super) keep_outcome: Option<Py<PyAny>>,
+    pub(super) recorder: Option<Py<OutcomeRecorder>>,
     pub(super) on_exception: Option<Py<PyAny>>,
     pub(super) on_client_error: Option<Py<PyAny>>,
     pub(super) on_snapshot_pause: Option<Py<PyAny>>,
@@ -44,7 +46,7 @@ impl<'a, 'py> FromPyObject<'a, 'py> for DriverHooks {
             comparison: hook("comparison")?,
             row_checks: hook("row_checks")?,
             is_fault: hook("is_fault")?,
-            keep_outcome: hook("keep_outcome")?,
+            recorder: hooks.getattr("recorder")?.extract()?,
             on_exception: hook("on_exception")?,
             on_client_error: hook("on_client_error")?,
             on_snapshot_pause: hook("on_snapshot_pause")?,

@@ -49,6 +49,7 @@ impl AppChannelService<'_> {
             voters_trouble: status.voters_trouble,
             first_command_obstacle: status.first_command_obstacle,
             lowest_level: Some(status.lowest_level),
+            gate_held_by: status.gate_held_by,
             commit: status.commit,
             applied: status.applied,
             application_applied: self.app_channels.main_log.cursor.applied(),

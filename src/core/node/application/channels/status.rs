@@ -116,6 +116,7 @@ impl AppChannelService<'_> {
             is_machine_in_use: !members.upgrades.stage.is_unused(),
             first_command_obstacle: self.node.reporting.first_command_obstacle.as_ref().map(ToString::to_string),
             lowest_level: members.lowest_level(self.node.main_log().engine.knows_members()),
+            gate_held_by: self.node.gate_held_by(),
             address: members.advertise.clone(),
             // A member refuses this node as a clone or as removed. Its workers must then not fail over (rule W4).
             is_refused: engine.peers.iter().any(|(id, _)| self.node.reporting.refusing_peers.contains(id)),

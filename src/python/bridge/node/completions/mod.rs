@@ -247,11 +247,10 @@ impl Dispatcher<'_> {
             }
             Completion::Upgrade(step) => self.take_upgrade_step(py, step, backlog)?,
             // This is the record of the last run, which comes before any entry. A build that is too old for the state's
-            // version stops here. `skips` are the entries that an operator has ordered this node to skip.
+            // version stops here.
             Completion::Replay { record, snapshot, version, unconfirmed_upgrade } => {
                 self.handle.state_machine.check_version(record.versions.newest())?;
                 self.handle.state_machine.versions.continue_with(&record.versions, version, unconfirmed_upgrade);
-                self.handle.state.lock().last_skip = record.skips.iter().copied().max().unwrap_or(0);
                 self.handle.state_machine.replay.begin(py, *record, snapshot)?;
             }
             Completion::ReadableFrom(index) => self.handle.state.lock().readable_from = Some(index),

@@ -28,8 +28,14 @@ impl Dispatcher<'_> {
         // The next replay may begin at this snapshot, so the replay check must know of it.
         self.handle.state_machine.replay.on_capture(this.py(), capture.index())?;
         // The snapshot's head gets the results of clients' commands, and then the state machine's versions.
-        capture.append_extra_meta(self.app_channel.results.encode_for_snapshot());
-        capture.append_extra_meta(self.handle.state_machine.versions.encode_for_snapshot(capture.index()));
+        capture.append_extra_meta(Box::new(self.app_channel.results.encode_for_snapshot()));
+        capture.append_extra_meta(Box::new(self.handle.state_machine.versions.encode_for_snapshot(capture.index())));
+        // A state machine that takes metadata snapshots has the outcomes of keys in a journal.
+        if let Some(recorder) = self.handle.state_machine.recorder()
+            && !capture.is_metadata_snapshot()
+        {
+            recorder.append_to(capture.as_ref());
+        }
         let apply_guard = self.enter_apply(Work::Snapshot);
         let writer = snapshot_writer::Capture::new(Arc::clone(&capture), Arc::clone(&self.handle.waker));
         let is_live = self.handle.state_machine.capture(this.as_any(), writer);
@@ -95,9 +101,7 @@ impl Dispatcher<'_> {
         }
         let head = rest.file.head();
         self.app_channel.results.restore(&head.meta);
-        // The snapshot skips entries, so the remembered outcomes of idempotency keys, and the entries that are kept for
-        // readers, are no longer valid.
-        self.handle.state.lock().begin_stretch();
+        // The snapshot skips entries, so those that are kept for readers are no longer valid.
         self.fresh_entries = None;
         self.app_channel.cursor.set_applied(head.index);
         // A point-in-time backup has a *tail* of commands after its state, which the restore has applied. The node then

@@ -100,6 +100,12 @@ impl DriverHandle {
         Ok(())
     }
 
+    /// Make the outcomes of idempotency keys survive a power failure, before the state that their commands have changed
+    /// does. This blocks, and any thread may call it.
+    fn sync_outcomes(&self, py: Python<'_>) -> PyResult<()> {
+        self.state_machine.recorder().map_or(Ok(()), |recorder| recorder.sync(py))
+    }
+
     /// Wait until `capture`, a snapshot that is being written, has space for a chunk, or has ended. The future never
     /// fails.
     fn wait_capture_space<'py>(&self, py: Python<'py>, capture: Py<Capture>) -> PyResult<FutureOf<'py, Nothing>> {
