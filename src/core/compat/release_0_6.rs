@@ -53,6 +53,17 @@ pub(crate) fn says_no_replica(host: Capabilities, reason: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::command::{CommandKind, KEY_LEN};
+
+    #[test]
+    fn r1_only_a_host_that_reads_it_gets_the_digest_of_a_request() {
+        let body = [[1; REQUEST_DIGEST_LEN].as_slice(), &[2; KEY_LEN], b"payload"].concat();
+        let request = || ClientRequest::Propose { number: 7, kind: CommandKind::Request, payload: &body };
+        let older =
+            ClientRequest::Propose { number: 7, kind: CommandKind::Keyed, payload: &body[REQUEST_DIGEST_LEN..] };
+        assert_eq!(request_for(Capabilities::NONE, request()), older);
+        assert_eq!(request_for(Capabilities::default(), request()), request());
+    }
 
     #[test]
     fn only_a_missing_moved_or_failed_replica_is_recognized_by_its_reason() {
