@@ -83,6 +83,7 @@ site_map = {
         "docs/reference/settings",
         "docs/reference/objects",
         "docs/reference/transactions",
+        "docs/reference/retries",
         "docs/reference/coordination",
         "docs/reference/workers",
         "docs/reference/database",

@@ -328,7 +328,7 @@ class AppliedWithoutResultError(ProposalError):
 
     accepted: bool | None = None
     """After a call with a `key`: True if the key's first call has returned, and False if it was rejected. None for a
-    call without a key, and in the rare cases in which this node does not know (docs/guide/retries.md)."""
+    call without a key, and in the rare cases in which this node does not know (docs/reference/retries.md)."""
 
     def __init__(self, message: str, index: int) -> None:
         """`index` is the log index at or before which it was applied."""

@@ -8,6 +8,7 @@ import types
 import pydantic
 
 import aioraft
+import aioraft.sqlite
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Topic
 
 
@@ -97,3 +98,10 @@ class Till(aioraft.StateMachine, raises=TooMuch):
 
     def restore(self, data):
         self.total = int(data)
+
+
+class KeepingTill(Till, keeps_results=True):
+    pass
+
+
+MACHINES = {"Till": Till, "KeepingTill": KeepingTill, "Database": aioraft.sqlite.Database}

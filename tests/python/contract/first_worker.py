@@ -7,12 +7,13 @@ import sys
 
 import aioraft
 from aioraft._binding._replica._checks import _restart_replay_check
-from tests.python.contract.declared import Till, make_objects
+from tests.python.contract.declared import MACHINES, make_objects
 
 
-async def serve(names, data_dir, settings):
+async def serve(names, machine_name, data_dir, settings):
     objects, config = make_objects(names), aioraft.Config(**settings)
-    async with aioraft.Node.from_env(objects=objects, state_machine=Till, data_dir=data_dir, config=config) as node:
+    machine = MACHINES[machine_name]
+    async with aioraft.Node.from_env(objects=objects or None, state_machine=machine, data_dir=data_dir, config=config) as node:
         await node.ready()
         print("started", flush=True)
         await asyncio.to_thread(sys.stdin.readline)

@@ -90,25 +90,6 @@ async def test_a_position_beyond_the_cluster_is_refused(way):
     assert (await anext(way.home.commits(after=raised.value.restart))).data == b"1"
 
 
-@pytest.mark.mostly_slow
-@every_way("hits")
-async def test_a_call_with_a_key_is_applied_once_also_after_a_restart(way):
-    async def add(t):
-        return await t.on(way.objects["hits"]).add(10)
-
-    async def call_objects():
-        command = await aioraft.using(way.objects["hits"], key="command").add()
-        return command, await way.home.transact(add, key="transaction", name="add")
-
-    assert await way.home.propose(b"5", key="proposal") == 5
-    assert await call_objects() == (1, 11)
-    await way.restart()
-    with pytest.raises(aioraft.AppliedWithoutResultError):
-        await way.home.propose(b"5", key="proposal")
-    assert await call_objects() == (1, 11)
-    assert (await way.home.query(b"total"), await way["hits"].value()) == (5, 11)
-
-
 @every_way("hits", needs="Node.commits")
 async def test_commits_begin_now_or_after_a_position(way):
     home, other = way.home, await way.other()

@@ -10,7 +10,7 @@ import aioraft.testing
 from aioraft._binding._cluster._workers._declared_state import Build
 from aioraft.objects import Objects
 from tests.python.contract.awaited import Awaited
-from tests.python.contract.declared import KINDS, SUBCLASSES, WITH_QUERIES, Till, make_objects
+from tests.python.contract.declared import KINDS, MACHINES, SUBCLASSES, WITH_QUERIES, make_objects
 from tests.python.contract.lacking import refusal
 from tests.support.processes import DEADLINE_S
 
@@ -21,9 +21,9 @@ class Way:
     labels = ()
     """Its names in the table of docs/reference/ways.md."""
     kinds = KINDS
-    machine = Till
 
-    def __init__(self, request, names, **settings):
+    def __init__(self, request, names, machine="Till", **settings):
+        self.machine_name, self.machine = machine, MACHINES[machine]
         self.request, self.names, self.data_dir = request, list(names), str(request.getfixturevalue("tmp_path"))
         self.settings = {"propose_timeout": DEADLINE_S, "read_timeout": DEADLINE_S, **settings}
         self.config = aioraft.Config(**self.settings)
@@ -43,7 +43,7 @@ class Way:
 
     def declare(self):
         self.objects = make_objects(self.names, self.kinds)
-        return {"objects": self.objects, "config": self.config}
+        return {"objects": self.objects or None, "config": self.config}
 
     async def check(self, steps, chosen):
         for step in steps:
@@ -98,7 +98,7 @@ class OnItsThread(FromEnv):
 
 class OtherWorker(FromEnv):
     async def start(self):
-        await self.tell([self.names, self.data_dir, self.settings], "started")
+        await self.tell([self.names, self.machine_name, self.data_dir, self.settings], "started")
         self.exits.push_async_callback(self.tell, None, "closed")
         await super().start()
         self.exits.callback(self.check_that_the_node_is_elsewhere)
@@ -164,7 +164,7 @@ class Cluster(Way):
 
     async def start(self):
         # The checks would find that `Till.applied` is in no snapshot.
-        cluster = aioraft.testing.Cluster(3, Till, data_dir=self.data_dir, check_replicas=False, **self.declare())
+        cluster = aioraft.testing.Cluster(3, self.machine, data_dir=self.data_dir, check_replicas=False, **self.declare())
         self.cluster = await self.enter(cluster)
         leader = await self.cluster.leader(timeout=DEADLINE_S)
         await self.use(self.cluster.nodes[leader.id % 3])
@@ -181,7 +181,9 @@ class Cluster(Way):
 
 
 class InGroup(Way):
-    machine = None
+    def __init__(self, *arguments, **settings):
+        super().__init__(*arguments, **settings)
+        self.machine = None
 
     def declare(self):
         return {"config": self.config}
@@ -192,8 +194,8 @@ class InGroup(Way):
         self.objects = {name: KINDS[name].on(self.home, name) for name in self.names}
 
     async def open(self, node):
-        names = self.names
-        return await node.groups("shops", lambda: Objects(make_objects(names), Till())).open("acme")
+        names, machine = self.names, MACHINES[self.machine_name]
+        return await node.groups("shops", lambda: Objects(make_objects(names), machine())).open("acme")
 
     async def other(self):
         return await self.open(await self.connect(self.node))

@@ -45,6 +45,7 @@ def test_a_seed_gives_one_trace_with_other_string_hashes_and_log_levels(name):
         ("versions", "last-member-not-awaited"),
         ("divergence", "state-not-pinned"),
         ("statements", "rebuild-cascades"),
+        ("retries", "outcomes-not-journaled"),
     ],
 )
 def test_a_planted_bug_is_found(name, bug):

@@ -354,7 +354,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         makes it safe to retry a command after a crash, or when an HTTP request is retried. For `Config.key_lifetime`, a
         retry gets the first outcome: with `keeps_results=True` its result or its `ApplyError`, and otherwise
         `AppliedWithoutResultError`, whose `accepted` says whether `apply` returned or raised. A proposal with the same
-        key and other `data` raises `KeyReusedError`. See docs/guide/retries.md.
+        key and other `data` raises `KeyReusedError`. See docs/reference/retries.md.
 
         `fingerprint`: what identifies the request instead of `data`, such as the body of the HTTP request. Pass it if a
         retry has other data than its first attempt, such as a new ID or time.

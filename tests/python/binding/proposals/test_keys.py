@@ -24,7 +24,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual
 
-USED = "an earlier call had its key"
+USED = "the first call with this idempotency key was"
 
 
 @pytest.mark.asyncio
@@ -77,7 +77,7 @@ async def test_a_command_that_apply_refused_has_used_its_key() -> None:
         with pytest.raises(aioraft.ApplyError):
             await node.propose(b"fail", key="order 17")
         with pytest.raises(aioraft.AppliedWithoutResultError, match=USED):
-            await node.propose(b"1", key="order 17")
+            await node.propose(b"fail", key="order 17")
 
 
 @pytest.mark.asyncio
@@ -96,11 +96,11 @@ async def test_keys_survive_a_crash_and_log_compaction(tmp_path: pathlib.Path) -
 @pytest.mark.asyncio
 @pytest.mark.real_time
 async def test_a_repeated_http_request_creates_one_order(tmp_path) -> None:
-    """The program in docs/reference/ways.md."""
-    (program,) = blocks("docs/reference/ways.md", "python")
-    names: dict[str, Any] = {}
+    """The program in docs/reference/retries.md."""
+    (program,) = blocks("docs/reference/retries.md", "python")
+    names: dict[str, Any] = {"__name__": "tickets"}
     exec(program, names)
-    async with Cluster(3, Kept, data_dir=tmp_path) as cluster:
+    async with Cluster(3, names["Tickets"], data_dir=tmp_path) as cluster:
         apps = [web.Application() for _ in cluster.nodes]
         for app, node in zip(apps, cluster.nodes, strict=True):
             app[NODE] = node
@@ -112,17 +112,18 @@ async def test_a_repeated_http_request_creates_one_order(tmp_path) -> None:
                 async with client.post(f"/{customer}/orders", data=command, headers=headers) as answer:
                     return answer.status, await answer.text()
 
-            assert await order(one, "ann", "a") == (201, "order 1\n")
-            assert await order(other, "ann", "a") == (200, "ordered already\n")
-            assert await order(other, "bob", "a") == (201, "order 2\n")
-            assert [await order(other, "ann", None) for _ in range(2)] == [(201, "order 3\n"), (201, "order 4\n")]
-            assert await order(one, "ann", "b", b"fail") == (409, "refused: told to fail\n")
-            assert await order(other, "ann", "b", b"fail") == (409, "refused already\n")
+            first = await order(one, "ann", "a")
+            assert first == (201, "your last ticket is 1\n")
+            assert await order(other, "ann", "a") == first
+            assert await order(other, "bob", "a") == (201, "your last ticket is 2\n")
+            assert await order(other, "ann", None) != await order(other, "ann", None)
+            assert await order(one, "ann", "b", b"100") == (409, "sold out\n")
             await cluster.nodes[2].read_barrier()
             await cluster.nodes[2].snapshot()
             apps[2][NODE] = await cluster.restart(3)
             async with TestClient(TestServer(apps[2])) as restarted:
-                assert (await order(restarted, "ann", "b"))[0] == 202
+                assert await order(restarted, "ann", "a") == first
+                assert await order(restarted, "ann", "b", b"100") == (409, "sold out\n")
 
 
 @pytest.mark.asyncio

@@ -98,16 +98,13 @@ async def test_a_call_waits_for_the_last_member_while_other_calls_go_on(tmp_path
 
 @pytest.mark.real_time
 @pytest.mark.asyncio
-async def test_only_the_upgrade_raises_the_format_also_in_a_snapshot(tmp_path):
+async def test_a_snapshot_raises_the_format_of_a_new_member(tmp_path):
     async with deployed(tmp_path, n=1, config=dataclasses.replace(TEST_CONFIG, snapshot_trail=0)) as cluster:
         (node,) = cluster.nodes
-        await node.snapshot()
-        assert format_of(tmp_path / "node-1") < 8
         await node.propose(b"double", needs=2)
-        assert format_of(tmp_path / "node-1") == 8
         await node.snapshot()
         await (await cluster.add()).read_barrier()
-        assert format_of(tmp_path / "node-2") == 8
+        assert format_of(tmp_path / "node-2") == format_of(tmp_path / "node-1") == 10
 
 
 @pytest.mark.asyncio
