@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import functools
 import gc
+import itertools
 import json
 import os
 import pathlib
@@ -122,6 +123,7 @@ class Echo(aioraft.StateMachine[None]):
 def count_binding() -> dict[str, dict[str, float]]:
     """The caller has a plain `Node` with a state machine, which is the only member."""
     found = dict[str, dict[str, float]]()
+    numbers = itertools.count()
 
     async def follow(node: aioraft.Node[None]) -> None:
         async for _ in node.commits():
@@ -136,6 +138,7 @@ def count_binding() -> dict[str, dict[str, float]]:
         async with aioraft.Node(id=1, members={1: "127.0.0.1:7001"}, data_dir=data_dir, state_machine=Echo()) as node:
             await count_calls("query", node.query)
             await count_calls("propose", node.propose)
+            await count_calls("propose with a key", lambda data: node.propose(data, key=f"{next(numbers)}"))
             following = asyncio.create_task(follow(node))
             await count_calls("propose with a reader", node.propose)
             following.cancel()

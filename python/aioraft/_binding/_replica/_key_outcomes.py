@@ -13,7 +13,8 @@ from ..._core import OutcomeRecorder
 from .._codec._type_hints import hints_of, parameters
 from .._codec._values import decoder
 from .._errors import ConfigError
-from .._state_machine import R, StateMachine, is_durable
+from .._state_machine import R, StateMachine, has_database, is_durable
+from .._wire._entries import UNREACHABLE_INDEX
 from .._wire._first_calls import keep
 
 JOURNAL_NAME: Final = "key-outcomes"
@@ -30,6 +31,10 @@ def open_recorder(machine: StateMachine[Any] | None, data_dir: str | None, durab
     journal = None
     if machine is not None and data_dir is not None and is_durable(machine):
         journal = str(pathlib.Path(data_dir, JOURNAL_NAME))
+        if not has_database(machine):
+            # Only a database records outcomes before its commit. Any other state machine has applied all that are
+            # recorded, even if it has stored no position for the last ones, because it has rejected them.
+            durable_index = UNREACHABLE_INDEX
     try:
         return OutcomeRecorder(
             keep=keep if machine is not None and machine._aioraft_keeps_results else None,

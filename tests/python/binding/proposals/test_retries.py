@@ -17,6 +17,7 @@ from aioraft import _cli
 from aioraft._binding._runtime._deadline import Deadline
 from aioraft._binding._wire._keys import KeyedRequest
 from aioraft.testing import TEST_CONFIG, Cluster
+from tests.support.databases import Ledger
 from tests.support.machine_ways import WAYS, two_callers
 
 pytestmark = pytest.mark.virtual
@@ -189,10 +190,30 @@ async def test_outcomes_outlast_all_members_that_have_applied_their_commands():
         await first.snapshot()
         successor = await cluster.add()
         await successor.read_barrier()
+        await first.promote(successor.id, force=True)
         await first.remove(first.id, force=True)
         assert await successor.propose(b"1", key="ann") == ONE_SALE
         with pytest.raises(aioraft.ApplyError, match="4 too few"):
             await successor.propose(b"5", key="bob")
+
+
+class KeepingLedger(Ledger, raises=ValueError, keeps_results=True):
+    pass
+
+
+@pytest.mark.real_time
+@pytest.mark.asyncio
+async def test_a_durable_state_machine_keeps_a_rejection_for_which_it_has_stored_no_position(tmp_path):
+    async with Cluster(1, KeepingLedger, data_dir=tmp_path) as cluster:
+        await cluster.nodes[0].propose(b"5", key="ann")
+        with pytest.raises(aioraft.ApplyError):
+            await cluster.nodes[0].propose(b"no number", key="bob")
+        await cluster.nodes[0].snapshot()
+        await cluster.crash(1)
+        restarted = await cluster.restart(1)
+        assert await restarted.propose(b"5", key="ann") == 5
+        with pytest.raises(aioraft.ApplyError, match="invalid literal"):
+            await restarted.propose(b"no number", key="bob")
 
 
 @pytest.mark.asyncio
