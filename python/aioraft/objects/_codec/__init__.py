@@ -5,6 +5,7 @@
 | `_derived_fields` | updates the fields that a hook, such as `__post_init__`, computes |
 | `_determinism` | checks whether a hook gives the same result on every replica |
 | `_round_trip` | finds how a value would differ after it is encoded and decoded |
+| `_data_digests` | digests the data of a request, to tell its retry from another request |
 | `_immutable` | checks whether readers may share a value |
 | `_memory_overhead` | estimates the extra memory that models take |
 | `_json` | converts values to and from JSON |
