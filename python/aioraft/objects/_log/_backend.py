@@ -13,7 +13,7 @@ import dataclasses
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast, final
 
-from ..._binding._errors import ApplyError, ConfigError, MemoryLimitError
+from ..._binding._errors import ApplyError, ConfigError, KeyReusedError, MemoryLimitError
 from ..._binding._input_copies import copy_deeply
 from ..._binding._log._log import Log
 from ..._binding._log._object_request_hooks import HostResult
@@ -132,8 +132,13 @@ class Backend(abc.ABC):
         """Return the result that a host has sent, with its declared type. Only the back end of a session gets one."""
         raise NotImplementedError
 
-    def complete_error(self, proposal: ObjectProposal, error: ApplyError) -> None:  # noqa: B027 - a replica has the original
-        """Give the exception that a command has raised, the cause of `error`, the class that the command declares."""
+    def complete_error(self, proposal: ObjectProposal, error: ApplyError) -> None:
+        """Raise the cause of `error` if it is the `KeyReusedError` of `Queue.submit`.
+
+        The back end of a session also gives the cause the class that its command declares. A replica has the original.
+        """
+        if isinstance(error.__cause__, KeyReusedError):
+            raise error.__cause__ from None
 
     # Objects and queries
 

@@ -5,6 +5,7 @@
 | `_queue` | the commands and queries of `Queue` |
 | `_jobs` | the types of their results |
 | `_state` | on the replica: the queue's tables, and the life cycle of a job |
+| `_cancelled_items` | on the replica: compares a submitted item with that of a cancelled job |
 | `_wakeups` | on the replica: chooses the waiters to wake |
 | `_consumer_calls` | the methods of a queue that a consumer uses |
 | `_consumer` | on the caller: the loop of `consume` |

@@ -21,14 +21,16 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final, Literal, NamedTuple
 
+from ..._binding._errors import KeyReusedError
 from ..._binding._runtime import runtime
-from ..._binding._wire._entries import epoch_of
+from ..._binding._wire._entries import RELEASE_LEVEL, epoch_of
 from ..._core import ReadyItems
 from .._classes._replicated import Local
 from .._collections._collection import Collection
 from .._collections._deadlines import Deadlines
 from .._collections._value_signature import V
 from .._tables._table import Table
+from ._cancelled_items import digest_of_item, is_same_item
 from ._jobs import Job, JobState, JobStatus, Terms
 from ._wakeups import Wakeups
 
@@ -67,6 +69,7 @@ class JobRecord(NamedTuple):
     attempts: int = 0
     """The number of attempts, set when the job ends."""
     result: bytes | None = None
+    """What its handler has returned. For a cancelled job, the digest of its item."""
 
 
 NO_RECORD: Final = JobRecord()
@@ -306,6 +309,19 @@ class QueueState(Collection[V]):
         if 0 < self._maxsize < (count := commands.count("put") + commands.count("submit")):
             raise OverflowError(f"the queue is full at {self._maxsize} items, so {count} never fit: add fewer at once")
 
+    def _check_retry(self, id: str, item: V) -> None:
+        """Raise if a `submit` with the ID of a cancelled job has another item, which would never run."""
+        record = self._job_records[number := self._job_numbers[id]]
+        values = self._items._encoded
+        if record.ending != "cancelled" or record.result is None or values is None or self.entry._level < RELEASE_LEVEL:
+            return
+        if not is_same_item(values.history, record.result, item):
+            raise KeyReusedError(
+                f"the ID {id!r} belongs to a cancelled job with another item, so nothing was added: call delete() with "
+                "this ID first, or use another ID",
+                number,
+            )
+
     def _new_number(self) -> int:
         """Return the number for a new job: the index of its entry, unless that may be in use."""
         number = index = self.entry.index
@@ -476,15 +492,23 @@ class QueueState(Collection[V]):
         state = self._state_of_job(number, record := self._record_of_job(number))
         if state in ("waiting", "delayed"):
             self._withdraw_job(number, record)
-            self._retire_job(number, self._as_ended(number, record, "cancelled", 0))
+            self._retire_job(number, self._as_cancelled(number, record, 0))
         elif state == "running" and (lease := self._lease_of_job(number)) is not None:
-            self._keep_job_record(number, self._as_ended(number, record, "cancelled", 1))
+            self._keep_job_record(number, self._as_cancelled(number, record, 1))
             self._jobs_cancelled[lease] = None
             self._note_job_change(number, record)
             self._leases[lease] = number  # a transaction that has called `done` for it must run again
         else:
             return False
         return True
+
+    def _as_cancelled(self, number: int, record: JobRecord, running: int) -> JobRecord:
+        """Return the record of a job that is cancelled now. A digest outlasts its item, for `_check_retry`."""
+        values = self._items._encoded
+        digest = None
+        if record.id and values is not None and self.entry._level >= RELEASE_LEVEL:
+            digest = digest_of_item(values.history, self._items[number][1])
+        return self._as_ended(number, record, "cancelled", running, digest)
 
     def _as_ended(
         self,

@@ -311,6 +311,7 @@ class RemoteBackend(Backend):
         return (_decision_decoder() if is_transaction else decoder_of(_RECEIPT))(encoded)
 
     def complete_error(self, proposal: ObjectProposal, error: ApplyError) -> None:
+        super().complete_error(proposal, error)
         if proposal.method is not None:
             revive_cause(error, proposal.method.signature.raises)
 

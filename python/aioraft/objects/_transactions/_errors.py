@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from ..._binding._errors import (
+    KeyReusedError,
     NotCommittedError,
+    Outcome,
     ProposalTimeoutError,
     ProposalTooLargeError,
     RaftError,
@@ -32,8 +34,11 @@ class TransactionErrors:
             )
             error.args = message, *error.args[1:]
 
-    def failed_step(self, cause: BaseException) -> NotCommittedError | UnreadableValueError:
+    def failed_step(self, cause: BaseException) -> KeyReusedError | NotCommittedError | UnreadableValueError:
         """Return the error for a transaction one of whose commands has raised `cause` in a dry run."""
+        if isinstance(cause, KeyReusedError):  # the ID of a job is reused, and not the transaction's own key
+            cause.outcome = Outcome.NOT_COMMITTED
+            return cause
         if isinstance(cause, NotCommittedError | UnreadableValueError):
             return cause
         error = NotCommittedError(f"a command of the transaction raised {cause!r}; {self.denial()}")
