@@ -40,7 +40,7 @@ from ..objects._classes._blocking import Blocking
 from ..objects._classes._replicated import Replicated, find_on, is_declared, members_of
 from ..objects._classes._typed_decorators import Reads
 from ..objects._tables._scan import Scan
-from ..objects._transactions._misplaced_option_warnings import check_options
+from ..objects._transactions._misplaced_options import check_options
 from ..objects._transactions._run import Keyed, new_run
 from ._async_proxy import AsyncAccessProxy
 from ._background_start import explain_first_timeout, start_soon
@@ -360,7 +360,7 @@ class Calls(AsyncAccessProxy, Generic[R]):
     ) -> T:
         """Like `aioraft.Node.transact`, for a plain function, which runs on this thread."""
         check_options(function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name)
-        keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
+        keyed = None if key is None else Keyed.of(key, function, args, name, fingerprint)
         run = self._run(lambda calls: new_run(calls._log, function, keyed, holding, timeout))
         return cast(T, transact(self._per_process.runner(), run, function, args))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from ..._binding._codec._values import decoder_of
 from ..._binding._config import Timeout, resolve_timeout
@@ -47,27 +47,42 @@ from .._wire._type_ids import ByFingerprint
 from ._signature import Signature
 
 
+class Idempotency(Protocol):
+    """An idempotency key, and the digests that distinguish a retry from a different call with that key."""
+
+    @property
+    def key(self) -> str: ...
+
+    def digest_request(self, signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        """Return the `Guarded.fingerprint` of a call. Raises TypeError if the command does not take the arguments."""
+        ...
+
+    def digest_call(self, call: Call, request: bytes) -> bytes:
+        """Return what a replica would compare with the key's record, if `request` came in an entry."""
+        ...
+
+
 class Guards(NamedTuple):
     """The idempotency key and the fence of a command."""
 
-    key: str | None
+    idempotency: Idempotency | None
     holding: Holding | None
-    fingerprint: bytes | None
-    call_digest: Callable[[Call, bytes | None], bytes] | None
-    """Returns the digest that distinguishes a retry from a different call with this key."""
 
 
 async def call_guarded(log: ObjectLog, call: Call, timeout: Timeout, guards: Guards) -> Any:
     """Send a command with an idempotency key or a fence, and return its result, or that of the key's first call."""
-    versions = call[0]._schema().commands[call[1]]
+    target, command, args, kwargs = call
+    versions = target._schema().commands[command]
+    newest = versions[max(versions)]
     try:
         deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
-        version, receipt = await _GuardedCall(log, pin_arguments(call), guards, deadline).run()
-        signature = versions[version or max(versions)]
+        request = b"" if guards.idempotency is None else guards.idempotency.digest_request(newest, args, kwargs)
+        version, receipt = await _GuardedCall(log, pin_arguments(call), guards, request, deadline).run()
+        signature = versions[version] if version else newest
         return result_of(receipt, signature.what, signature.read)
     except Exception as error:
         if isinstance(error, ApplyError):
-            revive_cause(error, versions[max(versions)].raises)
+            revive_cause(error, newest.raises)
         await back_off_after_failures()
         raise
 
@@ -129,24 +144,26 @@ class _GuardedCall:
     log: ObjectLog
     call: Call
     guards: Guards
+    request: bytes
+    """From `Idempotency.digest_request`; empty without a key."""
     deadline: Deadline
 
     async def run(self) -> tuple[int | None, Receipt]:
         """Return the version that was sent, if any, and the idempotency record."""
-        if self.guards.key is None:
+        if (idempotency := self.guards.idempotency) is None:
             return await self._send(None)
         backend = self.log.current()
         target, command, _, _ = self.call
-        digest = digest_key(self.guards.key, f"{target._name}/{command}")  # one id can serve several commands
+        digest = digest_key(idempotency.key, f"{target._name}/{command}")  # one id can serve several commands
         key = RequestKey(digest, await backend.route.key_lifetime(self.deadline))
-        if backend.agreed(target, command) is None and (first := await self._find_first_call(key, None)):
+        if backend.agreed(target, command) is None and (first := await self._find_first_call(idempotency, key, None)):
             return first
         retry_deadline = Deadline(key.lifetime_s / 2)
         while True:
             try:
                 return await self._send(key)
             except (NotCommittedError, LockLostError, AppliedWithoutResultError) as error:
-                if first := await self._find_first_call(key, error):
+                if first := await self._find_first_call(idempotency, key, error):
                     return first
                 # If its entry has left no idempotency record, the command has raised and changed nothing: it can be
                 # sent again.
@@ -154,13 +171,15 @@ class _GuardedCall:
                     raise
 
     async def _send(self, key: RequestKey | None) -> tuple[int | None, Receipt]:
-        log, (target, command, args, kwargs), (_, holding, fingerprint, _) = self.log, self.call, self.guards
+        log = self.log
+        target, command, args, kwargs = self.call
+        holding = self.guards.holding
         if holding is not None:
             claim_of(holding, log.id)
         method = log.current().agreed(target, command) or await log.on_backend(
             lambda backend: backend.agree(self.call, self.deadline)
         )
-        guarded = Guarded(method.head + method.signature.encode(args, kwargs), key, fingerprint)
+        guarded = Guarded(method.head + method.signature.encode(args, kwargs), key, self.request or None)
         receipt = await log.base.send(
             Compound(method.signature.what, guarded, [method]), self.deadline.seconds(), holding
         )
@@ -168,7 +187,9 @@ class _GuardedCall:
             raise NotCommittedError(receipt)
         return method.declared_version, receipt
 
-    async def _find_first_call(self, key: RequestKey, error: RaftError | None) -> tuple[int | None, Receipt] | None:
+    async def _find_first_call(
+        self, idempotency: Idempotency, key: RequestKey, error: RaftError | None
+    ) -> tuple[int | None, Receipt] | None:
         """Look up the key's idempotency record, and return it as `run` does; None if there is none.
 
         `error` is what sending has raised, if it was tried. It is raised again if the records cannot be read.
@@ -176,8 +197,7 @@ class _GuardedCall:
         log = self.log
         target, command, _, _ = self.call
         signature = max(target._schema().commands[command].items())[1]
-        digest_of = self.guards.call_digest
-        call_digest = b"" if digest_of is None else digest_of(self.call, self.guards.fingerprint)
+        call_digest = idempotency.digest_call(self.call, self.request)
         request = ReadRequest(None, [], [Ask(RECEIPTS, AS_PARCEL, key.digest, call_digest, ())])
         try:
             reading = await log.on_backend(lambda backend: backend.read(request, self.deadline))
@@ -212,6 +232,8 @@ def result_of(receipt: Receipt, what: str, read: Callable[[bytes], Any]) -> Any:
     if error is not None:
         if isinstance(cause := error_of(error), KeyReusedError):
             raise KeyReusedError(f"{what}: {cause}", index)
+        if isinstance(cause, AppliedWithoutResultError):
+            raise _not_kept_error(f"{what} was rejected at index {index}; {cause}", index, accepted=False)
         raise ApplyError(f"{what} has raised when it was first called with this key", index) from cause
     try:
         if result is not None:
@@ -219,4 +241,12 @@ def result_of(receipt: Receipt, what: str, read: Callable[[bytes], Any]) -> Any:
         why = f"had more than {RESULT_BYTES_MAX} bytes, or not the declared type"
     except ValueError:
         why = "does not match the type that this build declares"
-    raise AppliedWithoutResultError(f"{what} was applied at index {index}; its result {why}: read the state", index)
+    raise _not_kept_error(
+        f"{what} was applied at index {index}; its result {why}: read the state", index, accepted=True
+    )
+
+
+def _not_kept_error(message: str, index: int, *, accepted: bool) -> AppliedWithoutResultError:
+    error = AppliedWithoutResultError(message, index)
+    error.accepted = accepted
+    return error

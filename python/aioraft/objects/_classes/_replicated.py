@@ -459,11 +459,11 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
             direct.before_command((target, name, args, kwargs))
         guards = None
         if kwargs:
-            key, holding, fingerprint, call_digest = kwargs.pop(GUARDS, (None, None, None, None))
+            idempotency, holding = kwargs.pop(GUARDS, (None, None))
             if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
                 holding = given
-            if key is not None or holding is not None:
-                guards = Guards(key, holding, fingerprint, call_digest)
+            if idempotency is not None or holding is not None:
+                guards = Guards(idempotency, holding)
         if tracing.is_on and name[0] != "_":
             sending = send_traced(what, send, log, (target, name, args, kwargs), timeout, guards)
         elif may_have_steps or guards is not None:

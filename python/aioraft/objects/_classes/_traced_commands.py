@@ -22,7 +22,7 @@ async def send_traced(
     what: str, send: Callable[..., Awaitable[Any]], log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None
 ) -> Any:
     with tracing.tracer.call(what, call[0]._name):
-        has_key = guards is not None and guards.key is not None  # a retry must name the same command
+        has_key = guards is not None and guards.idempotency is not None  # a retry must name the same command
         if not has_key and (submit := as_submit(call, log)) is not None:
             with contextlib.suppress(ConfigError):  # a client learns only now that the queue is not in the registry
                 await send(log, submit, timeout, guards)

@@ -18,9 +18,10 @@ passes between the two is in `_wire._transactions`.
 | `_read_scopes` | what each method of a ready-made object reads |
 | `_cross_build_keys` | converts the keys of reads between builds with different key types |
 | `_idempotency_fingerprints` | distinguishes a retry from a different call with the same idempotency key |
+| `_request_data` | finds the data that a retry must have in common with its first call |
 | `_kept_results` | encodes the result that an idempotency key keeps |
 | `_result_size` | detects a result that is too long to keep |
-| `_misplaced_option_warnings` | warns of a keyword of `transact` that was meant for the function |
+| `_misplaced_options` | refuses or warns of a keyword of `transact` that was meant for the function |
 | `_using` | gives a single command an idempotency key or a fence |
 | `_handlers` | `transactional`: completes a job in its handler's transaction |
 """

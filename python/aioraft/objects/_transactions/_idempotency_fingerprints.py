@@ -4,7 +4,11 @@ The replicas store a *call digest* with each used key. It has two halves of four
 one for the caller's `fingerprint=`. A half that is zero is a wildcard, and matches anything. So the keys that earlier
 releases have stored without a digest match any call.
 
-No verdict depends on a call digest. A call with a used key is never applied: the digest only decides whether it gets
+A *request digest* follows the call digest wherever a caller sends that, and release 0.6.0 ignores it there. It has a
+byte that says whether the call has a fingerprint, and then one or two digests of the call's data, each after its
+length. The replicas store it from level 10 on. It counts if both calls have one, unless both have a fingerprint.
+
+No verdict depends on these digests. A call with a used key is never applied: they only decide whether it gets
 the first call's result, or `KeyReusedError`.
 """
 
@@ -26,11 +30,18 @@ from ..._binding._runtime._accept_sync_nodes import SyncObject
 from ..._binding._wire._outcomes import of_error
 from .._classes._bound_command import Method
 from .._classes._replicated import Replicated
+from .._codec._data_digests import DIGEST_BYTES_MAX, is_same_data
 from .._ready_made_bases import ready_made_methods
 from .._wire._transactions import KEY, RECEIPTS, Read, Receipt
 
 _HALF_BYTES: Final = 4
 _WILDCARD: Final = bytes(_HALF_BYTES)
+
+CALL_DIGEST_BYTES: Final = 2 * _HALF_BYTES
+REQUEST_DIGEST_BYTES_MAX: Final = 1 + 2 * (1 + DIGEST_BYTES_MAX)
+
+_WITH_FINGERPRINT: Final = b"\1"
+_WITHOUT_FINGERPRINT: Final = b"\0"
 
 ANY_CALL: Final = _WILDCARD + _WILDCARD
 """The call digest that matches all others."""
@@ -53,6 +64,11 @@ class FunctionDigests(NamedTuple):
     """What the lookup of the key compares first. It is the kind that earlier builds store."""
     by_calls: tuple[bytes, bytes] | None = None
     """For a second lookup, if the first does not match: the newer kind as the first half, and as the second half."""
+
+    @property
+    def called(self) -> bytes:
+        """The newer kind alone; empty if there is none."""
+        return b"" if self.by_calls is None else self.by_calls[0][:_HALF_BYTES]
 
 
 def _half_of(data: str | bytes) -> bytes:
@@ -91,7 +107,7 @@ def digests_of_function(function: Any, name: str | None, fingerprint: bytes | No
 def _callable_names_in(variable: Any) -> list[str]:
     """Return the names of what a lambda can call through one of its variables: functions, classes and objects.
 
-    Plain data gives no name, because a genuine retry may carry other data, such as a new time.
+    Plain data gives no name: it belongs to the request digest, which a fingerprint can replace.
     """
     kind = cast("type[object]", type(variable))  # `isinstance` would wake a lazy proxy, such as Django's user
     if issubclass(kind, functools.partial):
@@ -124,14 +140,15 @@ def _name_of(function: Any) -> str:
 def digest_of_command(method: Method, encode_arguments: Callable[[], bytes], fingerprint: bytes | None) -> bytes:
     """Return the call digest of a single command with an idempotency key.
 
-    Of its arguments, only the keys of a ready-made object count: a genuine retry may carry a new id or time in others.
+    Its first half stands for the keys of a ready-made object. The command itself is a part of the key's digest.
+    `fingerprint` is that of a `Guarded`, so the result ends with the request digest if the caller has sent one.
     """
     first_parameter = next(iter(method.signature.hints), None)
     is_update = first_parameter == "items" and method.command == "update"
     names_keys = is_update or first_parameter in ("key", "element", "prefix")
     by_keys = _WILDCARD
     if names_keys and method.command in ready_made_methods(method.target.__class__):
-        first_argument = bytes(decoder_of(types.GenericAlias(list, (raw(),)))(encode_arguments())[0])
+        first_argument = bytes(_argument_splitter()(encode_arguments())[0])
         if is_update:  # its keys, in any order
             by_keys = _half_of(b"".join(sorted(map(encoder(), builtin(first_argument)))))
         else:
@@ -139,10 +156,47 @@ def digest_of_command(method: Method, encode_arguments: Callable[[], bytes], fin
     return by_keys + (fingerprint or _WILDCARD)
 
 
-def reused_key_receipt(index: int, stored: bytes, asked: bytes) -> Receipt | None:
-    """Compare two call digests. Return None for a retry, and otherwise a `Receipt` with the `KeyReusedError`.
+@functools.cache
+def _argument_splitter() -> Callable[[bytes], list[Any]]:
+    return decoder_of(types.GenericAlias(list, (raw(),)))
 
-    The key's first call has `stored` its digest at the entry `index`.
+
+def request_digest(data: bytes, *, has_fingerprint: bool) -> bytes:
+    """Return the request digest of a call whose data has the digest `data`."""
+    return b"%b%c%b" % (_WITH_FINGERPRINT if has_fingerprint else _WITHOUT_FINGERPRINT, len(data), data)
+
+
+def with_changed_data(request: bytes, data: bytes) -> bytes:
+    """Return a request digest that also matches `data`, into which the transaction's function has changed its data.
+
+    A retry may pass the very same objects again, or new ones.
+    """
+    return request if data == request[2:] else b"%b%c%b" % (request, len(data), data)
+
+
+def with_request_digest(fingerprint: bytes | None, request: bytes) -> bytes:
+    """Return the `Guarded.fingerprint` of a command: the second half of its call digest, and its request digest."""
+    return (fingerprint or _WILDCARD) + request
+
+
+def _data_digests_in(request: bytes) -> list[bytes]:
+    end = 2 + int.from_bytes(request[1:2])
+    return [*filter(None, (request[2:end], request[end + 1 :]))]
+
+
+def _has_other_data(stored: bytes, asked: bytes) -> bool:
+    """Whether two request digests show that their calls differ. Either may be empty."""
+    if not stored or not asked or stored[:1] == asked[:1] == _WITH_FINGERPRINT:
+        return False
+    return not any(
+        is_same_data(first, retry) for first in _data_digests_in(stored) for retry in _data_digests_in(asked)
+    )
+
+
+def reused_key_receipt(index: int, stored: bytes, asked: bytes) -> Receipt | None:
+    """Compare two calls. Return None for a retry, and otherwise a `Receipt` with the `KeyReusedError`.
+
+    Each has a call digest, and perhaps a request digest after it. The first was applied at the entry `index`.
     """
     for start, what in ((0, "function, or another key of the object"), (_HALF_BYTES, "fingerprint")):
         stored_half = stored[start : start + _HALF_BYTES]
@@ -155,23 +209,33 @@ def reused_key_receipt(index: int, stored: bytes, asked: bytes) -> Receipt | Non
                 "and this one was not: look at what the first has done"
             )
             return Receipt(index, None, of_error(KeyReusedError(message, index)))
+    if _has_other_data(stored[CALL_DIGEST_BYTES:], asked[CALL_DIGEST_BYTES:]):
+        message = (
+            f"this idempotency key belongs to a call with other data, at index {index}, so nothing was applied now: "
+            "use a new key for a new request. If a retry may differ, as by a new ID or time, pass the same "
+            "fingerprint= with each call"
+        )
+        return Receipt(index, None, of_error(KeyReusedError(message, index)))
     return None
 
 
-# A `Commit` has no field for the call digest, nor for the type of its result: nodes of format 5 must be able to read
-# it. So both travel in its last read, as a key of `RECEIPTS` that begins with a space. No real key does, so that read
+# A `Commit` has no field for these digests, nor for the type of its result: nodes of format 5 must be able to read
+# it. So they travel in its last read, as a key of `RECEIPTS` that begins with a space. No real key does, so that read
 # never conflicts.
 
+_DIGESTS: Final = re.compile(r" ([0-9a-f]{16})(?:[^ ]{20}((?:[0-9a-f]{2})*))?")
 
-def as_read(call_digest: bytes, key_digest: str, result_schema: bytes) -> Read:
+
+def as_read(call_digest: bytes, key_digest: str, request: bytes, result_schema: bytes) -> Read:
     """Return the last read of a commit with an idempotency key."""
-    return Read(RECEIPTS, KEY, f" {call_digest.hex()}{key_digest} {base64.b64encode(result_schema).decode()}".rstrip())
+    schema = base64.b64encode(result_schema).decode()
+    return Read(RECEIPTS, KEY, f" {call_digest.hex()}{key_digest}{request.hex()} {schema}".rstrip())
 
 
 def call_digest_in(reads: list[Read]) -> bytes:
-    """Return the call digest that `as_read` has put among the reads of a commit; `ANY_CALL` if there is none."""
-    found = re.match(" ([0-9a-f]{16})", _text_of_last(reads))
-    return ANY_CALL if found is None else bytes.fromhex(found[1])
+    """Return the call digest and the request digest from `as_read`, as far as a commit has them; else `ANY_CALL`."""
+    found = _DIGESTS.match(_text_of_last(reads))
+    return ANY_CALL if found is None else bytes.fromhex(found[1] + (found[2] or ""))
 
 
 def result_schema_in(reads: list[Read]) -> bytes:

@@ -31,7 +31,7 @@ from .._wire._transactions import (
     reads_objects,
 )
 from ._errors import TransactionErrors
-from ._idempotency_fingerprints import ONLY_WILDCARD, FunctionDigests
+from ._idempotency_fingerprints import ANY_CALL, ONLY_WILDCARD, FunctionDigests
 
 _FEW_READS: Final = 16
 """Up to so many earlier reads go with each request. More are sent only if the replica turns out to need them."""
@@ -177,32 +177,40 @@ class ReadSet:
                     # next attempt priority (rule X4).
                     break
 
-    async def find_idempotency_record(self, key_digest: str, digests: FunctionDigests) -> Receipt | None:
+    async def find_idempotency_record(
+        self, key_digest: str, digests: FunctionDigests, request: bytes
+    ) -> Receipt | None:
         """Return what an earlier call with this idempotency key has left; None if the key is unused.
 
         That the key is unused is a read like any other. So the function never sees the effects of its own first call.
         """
-        [answer] = await self.request([Ask(RECEIPTS, AS_PARCEL, key_digest, digests.asked, ())])
+        [answer] = await self.request([Ask(RECEIPTS, AS_PARCEL, key_digest, digests.asked + request, ())])
         receipt: Receipt | None = decoder_of(Receipt | None)(answer.result)
         if receipt is None and answer.read is not None:
             self.add(answer.read, None)
         if receipt is not None and receipt.error is not None and digests.by_calls is not None:
-            return await self._match_lambda_by_calls(key_digest, digests.by_calls, receipt)
+            return await self._match_lambda_by_calls(key_digest, digests.by_calls, request, receipt)
         return receipt
 
-    async def _match_lambda_by_calls(self, key_digest: str, by_calls: tuple[bytes, bytes], refusal: Receipt) -> Receipt:
+    async def _match_lambda_by_calls(
+        self, key_digest: str, by_calls: tuple[bytes, bytes], request: bytes, refusal: Receipt
+    ) -> Receipt:
         """The key's first call had another digest than this lambda. Look whether the two call the same things.
 
         The stored digest has that information in its second half, or in its first if the first call had a fingerprint.
         A second half that is a wildcard, as from an earlier release, would match anything, and so does not count.
         """
-        asks = [Ask(RECEIPTS, AS_PARCEL, key_digest, digest, ()) for digest in (ONLY_WILDCARD, *by_calls)]
+        asks = [
+            Ask(RECEIPTS, AS_PARCEL, key_digest, digest, ())
+            for digest in (ONLY_WILDCARD, *by_calls, ANY_CALL + request)
+        ]
         answers = await ReadSet(self._log, self._deadline, self._errors).request(asks)
         decode = decoder_of(Receipt | None)
         # A key that has expired meanwhile has no idempotency record, and stays refused.
-        by_wildcard, by_first_half, by_second_half = (decode(answer.result) or refusal for answer in answers)
+        by_wildcard, by_first_half, by_second_half, by_data = (decode(answer.result) or refusal for answer in answers)
         second_half_counts = by_wildcard.error is not None
-        found: Receipt = by_second_half if second_half_counts and by_second_half.error is None else by_first_half
+        is_same_function = by_first_half.error is None or (second_half_counts and by_second_half.error is None)
+        found: Receipt = by_data if is_same_function else by_first_half
         return found
 
     def responsible_for(self, changed: Read, *, have_ranges_moved: bool) -> Read:

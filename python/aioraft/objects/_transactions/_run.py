@@ -34,10 +34,18 @@ from ._attempt import Attempt
 from ._contention import Contention
 from ._direct_calls import DirectCalls
 from ._errors import TransactionErrors
-from ._idempotency_fingerprints import FunctionDigests, as_read, digest_fingerprint, digests_of_function
+from ._idempotency_fingerprints import (
+    FunctionDigests,
+    as_read,
+    digest_fingerprint,
+    digests_of_function,
+    request_digest,
+    with_changed_data,
+)
 from ._kept_results import decoder_for, encode_for_retries
 from ._prefetch import EncodedCall
 from ._reads import Conflict
+from ._request_data import data_of_transaction
 from ._result_size import is_longer_than
 from ._transaction import Transaction
 
@@ -81,10 +89,33 @@ class Keyed(NamedTuple):
 
     key_digest: str
     call_digests: FunctionDigests
+    request: bytes
+    """The request digest, from before the function has run."""
+    mutable_args: tuple[Any, ...] | None
+    """The function's arguments; None if it has no data that it could change."""
 
     @classmethod
-    def of(cls, key: str, function: Callable[..., Any], name: str | None, fingerprint: str | bytes | None) -> Keyed:
-        return cls(digest_key(key, ""), digests_of_function(function, name, digest_fingerprint(fingerprint)))
+    def of(
+        cls,
+        key: str,
+        function: Callable[..., Any],
+        args: tuple[Any, ...],
+        name: str | None,
+        fingerprint: str | bytes | None,
+    ) -> Keyed:
+        call_digests = digests_of_function(function, name, digest_fingerprint(fingerprint))
+        data = data_of_transaction(function, args, call_digests.called)
+        request = request_digest(data.finish(), has_fingerprint=fingerprint is not None)
+        # With a fingerprint, the data counts only for a retry from another build, which has objects of its own.
+        is_watched = data.is_mutable and fingerprint is None
+        return cls(digest_key(key, ""), call_digests, request, args if is_watched else None)
+
+    def request_after(self, function: Callable[..., Any]) -> bytes:
+        """Return the request digest to store, once the function has run."""
+        if self.mutable_args is None:
+            return self.request
+        data = data_of_transaction(function, self.mutable_args, self.call_digests.called)
+        return with_changed_data(self.request, data.finish())
 
 
 def new_run(
@@ -136,8 +167,8 @@ class Run:
         self._attempt_count += 1
         if self._direct.outer is not None:
             self._direct.outer.warn(self._log, _NESTED)
-        if self._key is not None:
-            receipt = await self._attempt.reads.find_idempotency_record(self._key.key_digest, self._key.call_digests)
+        if (key := self._key) is not None:
+            receipt = await self._attempt.reads.find_idempotency_record(key.key_digest, key.call_digests, key.request)
             if receipt is not None:
                 self.first_result = result_of(receipt, _WHAT, decoder_for(self.function))
                 return None
@@ -212,7 +243,8 @@ class Run:
         if self._key is not None:
             key = RequestKey(self._key.key_digest, await route.key_lifetime(self._deadline))
             kept_result, schema = self._keep_for_retries(result)
-            reads.append(as_read(self._key.call_digests.stored, self._key.key_digest, schema))
+            request = self._key.request_after(self.function)
+            reads.append(as_read(self._key.call_digests.stored, self._key.key_digest, request, schema))
         number = next(self._log.numbers)
         priority_s = self._contention.priority_s()
         commit = Commit(number, read_index, reads, attempt.steps.encoded, age, priority_s, key, kept_result)

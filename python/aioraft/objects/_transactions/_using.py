@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from ..._binding._errors import ConfigError, describe_type
 from ..._binding._log._fences import Holding
@@ -11,9 +11,11 @@ from .._classes._bound_command import Method
 from .._classes._commands import Command
 from .._classes._keyed_and_fenced_commands import Guards
 from .._classes._replicated import GUARDS, Replicated, members_of
+from .._classes._signature import Signature
 from .._log._backend import Call
 from .._wire._type_ids import NO_MIGRATIONS
-from ._idempotency_fingerprints import digest_fingerprint, digest_of_command
+from ._idempotency_fingerprints import digest_fingerprint, digest_of_command, request_digest, with_request_digest
+from ._request_data import data_of_command
 
 T = TypeVar("T", bound=Replicated)
 
@@ -28,20 +30,19 @@ def using(
     ```
 
     `key`: among all calls to the same command on this object with the same key, on any node or client, only the first
-    is applied. The others return its result, or raise `AppliedWithoutResultError` if the result exceeds 64 KiB. Their
-    arguments may differ, but a call for another key of the object raises `KeyReusedError`. The cluster retains an
-    idempotency key for `Config.key_lifetime`. If a ready-made command raises, it has changed nothing, and its key stays
-    unused. A command of a custom class raises `ApplyError` each time.
+    is applied. For `Config.key_lifetime`, a retry gets its outcome, or `AppliedWithoutResultError` if that exceeds
+    64 KiB. A call with other arguments raises `KeyReusedError`. If a ready-made command raises, it has changed nothing,
+    and its key stays unused. A command of a custom class raises `ApplyError` each time.
 
-    `fingerprint`: data that a retry must match, such as the request body. A mismatch raises `KeyReusedError`.
+    `fingerprint`: what identifies the request, such as its body, if a retry may carry a new ID or time. If both calls
+    have one, it is compared instead of the arguments. They must still name the same key of a ready-made object.
 
     `holding`: as for `Node.propose`. Commands also take `holding=` themselves, unless they have such an argument.
 
     It also accepts `aioraft.sync` objects. Queries and other methods raise `ConfigError`.
     """
-    return cast(
-        T, _Using(target, Guards(key, holding, None if key is None else digest_fingerprint(fingerprint), _call_digest))
-    )
+    idempotency = None if key is None else _Idempotency(key, digest_fingerprint(fingerprint))
+    return cast(T, _Using(target, Guards(idempotency, holding)))
 
 
 class _Using:
@@ -67,8 +68,18 @@ def _is_command(method: object) -> bool:
     return isinstance(getattr(method, "made_by", None), Command)
 
 
-def _call_digest(call: Call, fingerprint: bytes | None) -> bytes:
-    target, command, args, kwargs = call
-    version, signature = next(iter(target._schema().commands[command].items()))
-    method = Method(target, command, version, signature, NO_MIGRATIONS)
-    return digest_of_command(method, lambda: signature.encode(args, kwargs), fingerprint)
+class _Idempotency(NamedTuple):
+    """Implements `Idempotency`."""
+
+    key: str
+    fingerprint: bytes | None
+
+    def digest_request(self, signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        request = request_digest(data_of_command(signature, args, kwargs), has_fingerprint=self.fingerprint is not None)
+        return with_request_digest(self.fingerprint, request)
+
+    def digest_call(self, call: Call, request: bytes) -> bytes:
+        target, command, args, kwargs = call
+        version, signature = next(iter(target._schema().commands[command].items()))
+        method = Method(target, command, version, signature, NO_MIGRATIONS)
+        return digest_of_command(method, lambda: signature.encode(args, kwargs), request)

@@ -116,7 +116,7 @@ class Guarded(NamedTuple):
     step: bytes
     key: RequestKey | None
     fingerprint: bytes | None = None
-    """Entries leave out None, so that format 5 reads them."""
+    """The digests of `_idempotency_fingerprints`. Entries leave out None, so that format 5 reads them."""
 
 
 class Verdict(enum.IntEnum):
@@ -156,7 +156,7 @@ class Ask(NamedTuple):
     query: str | None
     """None for a command. For `RECEIPTS`, the digest of the idempotency key."""
     data: bytes
-    """The arguments of the query, or the command as a step. For `RECEIPTS`, the call digest."""
+    """The arguments of the query, or the command as a step. For `RECEIPTS`, the call and request digests."""
     earlier: tuple[bytes, ...]
     """The transaction's steps on which the result may depend. Or the name of a draft that the node keeps, which begins
     with a zero as no step does, and the steps that this draft lacks."""

@@ -71,7 +71,7 @@ async def test_a_repeated_command_gets_the_outcome_of_the_first(place: str) -> N
             assert isinstance(raised.value.__cause__, ClosedError)
         assert await using(shop.till, key="long").ring(100, "x" * 70_000) == "x" * 70_000
         with pytest.raises(aioraft.AppliedWithoutResultError, match="65536 bytes"):
-            await using(shop.till, key="long").ring(100)
+            await using(shop.till, key="long").ring(100, "x" * 70_000)
         assert await shop.till.total() == 111
         with pytest.raises(aioraft.ApplyError):
             await using(shop.mails, key="full").put("later")
@@ -96,7 +96,7 @@ async def test_a_key_serves_only_repeats_of_its_first_call(place: str) -> None:
         await using(it.other.stock, key="k", fingerprint=b"body").increment("ann", 5)
         assert await transact(pay, shop, 7, key="k", fingerprint=b"body") == first
         assert await transact(refund, shop, key="k", name="pay") == first
-        assert await using(shop.stock, key="k").increment("ann", 7) == 5
+        assert await using(shop.stock, key="k", fingerprint="body").increment("ann", 7) == 5
         for call in (
             transact(refund, shop, key="k"),
             transact(pay, shop, key="k", fingerprint="other"),

@@ -6,6 +6,7 @@ import pytest
 
 from aioraft.objects._replica._transactions._idempotency_records import IdempotencyRecords
 from aioraft.objects._replica._transactions._transaction_applier import SavedLedger
+from aioraft.objects._transactions._idempotency_fingerprints import request_digest
 from aioraft.objects._wire._transactions import Receipt, RequestKey, digest_key
 
 pytestmark = pytest.mark.unit
@@ -40,6 +41,34 @@ def test_keys_are_kept_for_exactly_their_lifetime(way):
             receipts.expire(now)
             assert receipts.count == len(model)
             assert (receipts.find(digest, now, OTHER).error is None) == (way == "format 5")
+    receipts.expire(1000.0)
+    assert receipts.size() == (0, 0, 0)
+
+
+def test_each_key_keeps_its_own_request_digest():
+    draw, receipts, model = random.Random(1), IdempotencyRecords(), {}
+    for index in range(1, 1000):
+        now, digest = index / 4, f"a{draw.randrange(3)}{draw.randrange(20):018}"
+        model = {it: kept for it, kept in model.items() if kept[0] > now}
+        if digest in model:
+            _, request = model[digest]
+            assert receipts.find(digest, now, MARK + request).error is None
+            assert (
+                receipts.find(digest, now, MARK + request_digest(bytes(12), has_fingerprint=False)).error is None
+            ) == (not request)
+        else:
+            key = RequestKey(digest, draw.choice([1.0, 20.0]))
+            request = request_digest(draw.randbytes(draw.choice([12, 18, 252])), has_fingerprint=False)
+            request = b"" if index < 30 or draw.random() < 0.3 else request
+            receipts.add(key, MARK + request, now, Receipt(index, b""))
+            model[digest] = now + key.lifetime_s, request
+        if index % 50 == 0:
+            saved = SavedLedger()
+            for part in receipts.save():
+                saved.read(*part)
+            assert saved.receipts.size() == receipts.size()
+            receipts = saved.receipts
+            receipts.expire(now)
     receipts.expire(1000.0)
     assert receipts.size() == (0, 0, 0)
 

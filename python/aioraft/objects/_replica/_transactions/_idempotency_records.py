@@ -4,7 +4,8 @@ The engine's keys, which `propose` uses, would not do: they have no results, and
 key up.
 
 A busy service has millions of keys, so a key is no row of a table, but a record of 56 bytes in a *shard*: one `bytes`
-for all digests that begin alike, sorted by expiry.
+for all digests that begin alike, sorted by expiry. Request digests differ in length, so those of a shard are in a
+second `bytes`, in the same order.
 
 A `Receipt` is the part of a record that holds the outcome of the key's first call.
 """
@@ -12,6 +13,7 @@ A `Receipt` is the part of a record that holds the outcome of the key's first ca
 from __future__ import annotations
 
 import bisect
+import functools
 import struct
 from collections.abc import Iterator
 from typing import Any, Final
@@ -21,11 +23,22 @@ from ...._binding._errors import NotCommittedError
 from ...._binding._memory import Size
 from ...._core import Rows
 from ..._evolution._convert._stored_results import SCHEMA_ID_BYTES, PackedSchema, parcel_of_declared
-from ..._transactions._idempotency_fingerprints import ANY_CALL, reused_key_receipt
+from ..._transactions._idempotency_fingerprints import (
+    ANY_CALL,
+    CALL_DIGEST_BYTES,
+    REQUEST_DIGEST_BYTES_MAX,
+    reused_key_receipt,
+)
 from ..._wire._transactions import RECEIPTS, Receipt, RequestKey
 
 RESULT_SCHEMAS: Final = "\0shapes"
 """Names the schemas of results in a snapshot. Earlier releases take it for an unknown object, and ignore that part."""
+
+REQUEST_DIGESTS: Final = "\0requests"
+"""Names the request digests in a snapshot."""
+
+_LENGTH_BYTES: Final = 2
+"""Each request digest follows its length, which is zero if a record has none."""
 
 _KEYS_MAX: Final = 1 << 20
 """The limit of format 5. All replicas must use it until it is lifted."""
@@ -60,6 +73,9 @@ class IdempotencyRecords:
         self.schemas: dict[bytes, PackedSchema] = {}
         """The schemas of the kept results, by their ids. With them, a later build can convert a result to its types."""
         self._shards: dict[int, bytes] = {}
+        self._requests: dict[int, bytes] = {}
+        """The request digests of each shard. A shard is missing here as long as none of its records has one."""
+        self._request_bytes = 0
         self._first_ends = Rows()
         """For each shard, the expiry of its first record."""
         self._first_ends.index_times()
@@ -69,7 +85,8 @@ class IdempotencyRecords:
 
     def size(self) -> Size:
         rows, long_bytes = self._long.size()
-        return Size(rows, long_bytes + self.count * _RECORD.size + len(self._shards) * _SHARD_BYTES, self.count)
+        shard_bytes = self.count * _RECORD.size + self._request_bytes + len(self._shards) * _SHARD_BYTES
+        return Size(rows, long_bytes + shard_bytes, self.count)
 
     @property
     def nears_limit(self) -> bool:
@@ -82,8 +99,11 @@ class IdempotencyRecords:
     def find(
         self, digest: object, now: float, call_digest: bytes = ANY_CALL, *, as_parcel: bool = False
     ) -> Receipt | None:
-        """Return the receipt of the key's first call; or one with a `KeyReusedError`, if that was another call."""
-        _, shard, at = self._locate(digest)
+        """Return the receipt of the key's first call; or one with a `KeyReusedError`, if that was another call.
+
+        Here and in `add`, a request digest may follow the `call_digest`.
+        """
+        number, shard, at = self._locate(digest)
         if at < 0:
             return None
         _, end, stored_call_digest, data = _RECORD.unpack_from(shard, at)
@@ -93,6 +113,9 @@ class IdempotencyRecords:
         schema = self.schemas.get(shard[at : at + _RECORD.size][-SCHEMA_ID_BYTES:])
         if as_parcel and schema and receipt.result and len(data) <= _SHORT_WITH_SCHEMA_BYTES_MAX:
             receipt = receipt._replace(result=parcel_of_declared(receipt.result, schema))
+        if len(call_digest) > CALL_DIGEST_BYTES and (requests := self._requests.get(number)):
+            start = _start_of_request(requests, at)
+            stored_call_digest += requests[start + _LENGTH_BYTES : _end_of_request(requests, start)]
         return reused_key_receipt(receipt.applied_at, stored_call_digest, call_digest) or receipt
 
     def ensure_capacity(self, now: float) -> None:
@@ -130,6 +153,8 @@ class IdempotencyRecords:
                 if not data:
                     self._long.remove(digest.decode())
             self._replace(number, shard[expired_bytes:])
+            if requests := self._requests.get(number):
+                self.set_requests(number, requests[_start_of_request(requests, expired_bytes) :])
 
     def _locate(self, digest: object) -> tuple[int, bytes, int]:
         """Return the number of a key's shard, the shard, and the position of its record or -1."""
@@ -145,16 +170,52 @@ class IdempotencyRecords:
         """Add or replace a key's record. `end` is its encoded expiry, and `data` its encoded receipt."""
         number, shard, at = self._locate(digest)
         if at >= 0:
-            shard = shard[:at] + shard[at + _RECORD.size :]
+            self._remove(number, at)
             self._long.remove(digest)
+            shard = self._shards.get(number, b"")
         if len(data) > _SHORT_BYTES_MAX:
             self._long.put(digest, data)
             data = b""
+        record = _RECORD.pack(_digest_field(digest), end, call_digest, data)
+        if schema_id:
+            record = record[:-SCHEMA_ID_BYTES] + schema_id
         at = _position_after(shard, end)
-        record = (
-            _RECORD.pack(_digest_field(digest), end, call_digest, data)[: _RECORD.size - len(schema_id)] + schema_id
-        )
-        self._replace(number, shard[:at] + record + shard[at:])
+        self._shards[number] = shard[:at] + record + shard[at:]
+        self.count += 1
+        if at == 0:
+            self._first_ends.put(number, end)
+
+        request = call_digest[CALL_DIGEST_BYTES : CALL_DIGEST_BYTES + REQUEST_DIGEST_BYTES_MAX]
+        if request or number in self._requests:
+            if shard and number not in self._requests:  # none of the earlier records has one
+                self.set_requests(number, bytes(len(shard) // _RECORD.size * _LENGTH_BYTES))
+            self._insert_request(number, request, at if shard[at:] else None)
+
+    def _insert_request(self, number: int, request: bytes, position: int | None) -> None:
+        """Add the request digest of the record at this position of a shard. None means the last record."""
+        requests = self._requests.get(number, b"")
+        size = len(request)
+        added = size.to_bytes(_LENGTH_BYTES) + request
+        if position is None:
+            self._requests[number] = requests + added
+        else:
+            start = _start_of_request(requests, position)
+            self._requests[number] = requests[:start] + added + requests[start:]
+        self._request_bytes += _LENGTH_BYTES + size
+
+    def _remove(self, number: int, position: int) -> None:
+        """Remove the record at this position of a shard."""
+        shard = self._shards[number]
+        self._replace(number, shard[:position] + shard[position + _RECORD.size :])
+        if requests := self._requests.get(number):
+            start = _start_of_request(requests, position)
+            self.set_requests(number, requests[:start] + requests[_end_of_request(requests, start) :])
+
+    def set_requests(self, number: int, requests: bytes) -> None:
+        """Replace the request digests of a shard."""
+        self._request_bytes += len(requests) - len(self._requests.pop(number, b""))
+        if requests:
+            self._requests[number] = requests
 
     def _replace(self, number: int, shard: bytes) -> None:
         self.count += (len(shard) - len(self._shards.pop(number, b""))) // _RECORD.size
@@ -175,12 +236,15 @@ class IdempotencyRecords:
         shards, long, is_limited = sorted(self._shards.items()), self._long.snapshot(), self.is_limited
         step = max(1, len(shards) * _CHUNK_BYTES // max(1, self.count * _RECORD.size))
         schemas = dict(self.schemas)
+        requests = dict(self._requests)
 
         def parts() -> Iterator[tuple[Any, ...]]:
             if schemas and shards:
                 yield "history", RESULT_SCHEMAS, schemas
             for some in (shards[start : start + step] for start in range(0, len(shards), step)):
                 yield "history", RECEIPTS, some
+                if their_requests := [(number, requests[number]) for number, _ in some if number in requests]:
+                    yield "history", REQUEST_DIGESTS, their_requests
                 if is_limited:
                     digests, ends, _, short = zip(
                         *_RECORD.iter_unpack(b"".join(shard for _, shard in some)), strict=True
@@ -208,6 +272,7 @@ class IdempotencyRecords:
             self._put(digest, end, ANY_CALL, b"" if table == 0 else value)
 
 
+@functools.lru_cache(16)  # an entry needs it three times
 def _digest_field(digest: object) -> bytes:
     """Return a key's digest as the first field of a record.
 
@@ -220,6 +285,18 @@ def _expiry_of_record(shard: bytes, position: int) -> bytes:
     """Return when the record at this position of a shard expires, as an encoded time."""
     start = position + _DIGEST_BYTES
     return shard[start : start + _TIME_BYTES]
+
+
+def _start_of_request(requests: bytes, position: int) -> int:
+    """Return where the request digest of the record at this position of a shard begins, with its length."""
+    start = 0
+    for _ in range(position // _RECORD.size):
+        start += _LENGTH_BYTES + (requests[start] << 8 | requests[start + 1])
+    return start
+
+
+def _end_of_request(requests: bytes, start: int) -> int:
+    return start + _LENGTH_BYTES + int.from_bytes(requests[start : start + _LENGTH_BYTES])
 
 
 def _position_after(shard: bytes, end: bytes) -> int:

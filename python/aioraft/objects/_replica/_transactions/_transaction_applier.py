@@ -12,9 +12,9 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from ...._binding._codec._values import encoder
-from ...._binding._errors import ConfigError, NotCommittedError
+from ...._binding._errors import AppliedWithoutResultError, ConfigError, NotCommittedError
 from ...._binding._state_machine import LOCAL_ERRORS
-from ...._binding._wire._entries import epoch_of
+from ...._binding._wire._entries import RELEASE_LEVEL, epoch_of
 from ...._binding._wire._outcomes import of_error
 from ...._core import Entry
 from ..._apply_progress import Progress
@@ -25,7 +25,13 @@ from ..._evolution._registry._registry import Registry
 from ..._queues._queue import Queue
 from ..._ready_made_bases import ready_made_base, ready_made_methods
 from ..._tables._key_change_history import Recent, shortened
-from ..._transactions._idempotency_fingerprints import ANY_CALL, call_digest_in, digest_of_command, result_schema_in
+from ..._transactions._idempotency_fingerprints import (
+    ANY_CALL,
+    CALL_DIGEST_BYTES,
+    call_digest_in,
+    digest_of_command,
+    result_schema_in,
+)
 from ..._transactions._read_scopes import is_about_one_job, keyed_table
 from ..._wire._key_ranges import Ranges
 from ..._wire._transactions import (
@@ -48,7 +54,7 @@ from .._change_journal import Journal
 from .._checks._unexpected_errors import log_if_defect
 from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
-from ._idempotency_records import RESULT_SCHEMAS, IdempotencyRecords
+from ._idempotency_records import REQUEST_DIGESTS, RESULT_SCHEMAS, IdempotencyRecords
 from ._priorities import Priorities, Priority, WrittenKeys
 
 _CONSUMERS_WAIT_MAX_S: Final = 0.5
@@ -81,6 +87,9 @@ class SavedLedger:
             self.receipts.restore_shards(content[1])
         elif part == "history" and content[0] == RESULT_SCHEMAS:
             self.receipts.schemas = content[1]
+        elif part == "history" and content[0] == REQUEST_DIGESTS:
+            for number, requests in content[1]:
+                self.receipts.set_requests(number, requests)
         elif part == "history":
             self.histories[content[0]] = content[1]
         elif part == "receipts":
@@ -209,7 +218,8 @@ class Ledger:
             self._run(step, entry)
         if commit.key is not None:
             receipt = Receipt(entry.index, commit.result)
-            self._remember(commit.key, call_digest_in(commit.reads), receipt, result_schema_in(commit.reads))
+            call_digest = _as_of_level(call_digest_in(commit.reads), entry)
+            self._remember(commit.key, call_digest, receipt, result_schema_in(commit.reads))
         return None
 
     def _try_steps(self, steps: list[Step], entry: Entry) -> None:
@@ -271,6 +281,7 @@ class Ledger:
         method, _ = step = self._dispatcher.decode_step(guarded.step)
         if key is not None:
             call_digest = digest_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
+            call_digest = _as_of_level(call_digest, entry)
             receipt = self.receipts.find(key.digest, entry.timestamp, call_digest, as_parcel=not method.is_registered)
             if receipt is not None:
                 return receipt._replace(result=receipt.result and method.signature.from_receipt(receipt.result))
@@ -283,7 +294,7 @@ class Ledger:
         except Exception as error:
             # A ready-made command that raises has changed nothing, so its key stays unused. Others may have.
             if key is not None and method.command not in ready_made_methods(method.target.__class__):
-                kept = _if_small(of_error(error)) or of_error(RuntimeError(f"a long {type(error).__name__}"))
+                kept = _if_small(of_error(error)) or of_error(_in_place_of_long(error, entry))
                 self._remember(key, call_digest, Receipt(entry.index, None, kept))
             raise
         if key is not None:
@@ -473,6 +484,19 @@ def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
     # This only encodes the value. That can fail, since the caller may have left a field to its default.
     target._items._write(value)
     return False
+
+
+def _as_of_level(call_digest: bytes, entry: Entry) -> bytes:
+    """Drop the request digest after a call digest, if a member that would ignore it may apply this entry (rule R2)."""
+    return call_digest if entry._level >= RELEASE_LEVEL else call_digest[:CALL_DIGEST_BYTES]
+
+
+def _in_place_of_long(error: Exception, entry: Entry) -> Exception:
+    """Return what an idempotency record keeps of an exception that is too long."""
+    if entry._level < RELEASE_LEVEL:
+        return RuntimeError(f"a long {type(error).__name__}")
+    message = f"its {type(error).__name__} had more than {RESULT_BYTES_MAX} bytes, and was not kept"
+    return AppliedWithoutResultError(message, entry.index)
 
 
 def _if_small(data: bytes) -> bytes | None:
