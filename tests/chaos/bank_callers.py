@@ -155,7 +155,8 @@ class Teller:
 
         timeout_s = self._random.uniform(0, self._random.choice((0.1, TIMEOUT_S, TIMEOUT_S, TIMEOUT_S)))
         try:
-            name = await self._bank.transact(function, key=key, holding=holding, timeout=timeout_s)
+            # The function captures the time of this call, which a retry does not share.
+            name = await self._bank.transact(function, key=key, fingerprint=key, holding=holding, timeout=timeout_s)
         except (aioraft.ConfigError, aioraft.ApplyError) as error:
             raise AssertionError("no fault explains this error") from error
         except aioraft.RaftError as error:

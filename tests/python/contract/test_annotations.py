@@ -135,7 +135,7 @@ async def test_a_misplaced_option_is_reported_although_a_parameters_class_is_not
     async with Cluster(1, objects={"bookings": Counter()}) as cluster:
         [node] = cluster.nodes
         application.bookings = node.objects["bookings"]
-        with pytest.warns(aioraft.UsageWarning, match="key="):
+        with pytest.raises(aioraft.ConfigError, match="key="):
             await node.transact(application.book, key="seat")
 
 

@@ -50,10 +50,10 @@ def transaction_routes(node: aioraft.Node[Any], objects: Mapping[str, Replicated
         for call in (*asked.comparisons, *asked.then, *asked.otherwise):
             _check(call, objects)
         key = asked.key if isinstance(asked.key, str) else None
+        fingerprint = asked.fingerprint or None
+        asked.fingerprint = ""  # it is no data: a retry may be the first to have one
         try:
-            return encoded_json_in_pieces(
-                await node.transact(_run, asked, objects, key=key, fingerprint=asked.fingerprint or None)
-            )
+            return encoded_json_in_pieces(await node.transact(_run, asked, objects, key=key, fingerprint=fingerprint))
         except aioraft.NotCommittedError as error:
             if isinstance(error.__cause__, ArithmeticError | LookupError | ValueError):  # a command has raised it
                 raise web.HTTPConflict(text=f"{error.__cause__}; nothing was written") from None

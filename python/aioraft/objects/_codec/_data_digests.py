@@ -87,8 +87,8 @@ def _optional_parts_of(digest: bytes) -> dict[bytes, bytes]:
 class DataDigest:
     """Collects values, and returns their digest.
 
-    What is not data, such as a connection, counts as None. Only its class is looked at, because even `isinstance` would
-    wake a lazy proxy.
+    What is not data, such as a connection, is left out of containers, and counts as None elsewhere. Only its class is
+    looked at, because even `isinstance` would wake a lazy proxy.
     """
 
     def __init__(self, *, names_classes: bool = True) -> None:
@@ -180,15 +180,17 @@ class DataDigest:
     # The forms
 
     def _add_sequences(self, path: str, values: list[Any], part: int | None) -> None:
-        self._add_items(f"{path}[]", _as_builtin(values), part)
+        self._add_items(f"{path}[]", _only_data(_as_builtin(values)), part)
 
     def _add_sets(self, path: str, values: list[Any], part: int | None) -> None:
-        sets = _as_builtin(values)
+        sets = _only_data(_as_builtin(values))
         key = None if _sort_natively(sets) else self._sort_key
         self._add_items(f"{path}{{}}", [sorted(elements, key=key) for elements in sets], part)
 
     def _add_dicts(self, path: str, values: list[Any], part: int | None) -> None:
         dicts = _as_builtin(values)
+        if not _has_only_data(chain(dicts, map(dict.values, dicts))):
+            dicts = [{key: item for key, item in each.items() if _has_only_data([(key, item)])} for each in dicts]
         if len(dicts) > 1 and len(dicts) > len(dicts[0]) and _have_same_keys(dicts):
             self._add_rows(path, dicts, part)
             return
@@ -233,6 +235,18 @@ class DataDigest:
             digest.add("", value)
             self._sort_keys[id(value), level] = digest.finish()
         return "", self._sort_keys[id(value), level]
+
+
+def _has_only_data(containers: Iterable[Any]) -> bool:
+    kinds = {*map(type, chain.from_iterable(containers))}
+    return all(map(_is_data, kinds))
+
+
+def _only_data(containers: list[Any]) -> list[Any]:
+    """Return sequences or sets without their items that are not data."""
+    if _has_only_data(containers):
+        return containers
+    return [[*compress(items, map(_is_data, map(type, items)))] for items in containers]
 
 
 def _sort_natively(containers: list[Any]) -> bool:
@@ -403,7 +417,16 @@ def _converter_of(kind: type) -> Callable[[Any], object]:
     if (base := _known_base(kind)) in _SCALARS:
         return _SCALARS[base]
     scalar = scalar_of(kind)
-    return (lambda _: None) if scalar is None else scalar.lower
+    return _as_none if scalar is None else scalar.lower
+
+
+def _as_none(_: object) -> None:
+    """The converter for what is not data."""
+
+
+@functools.lru_cache(1024)
+def _is_data(kind: type) -> bool:
+    return _form_of(kind) is not _SCALAR or _converter_of(kind) is not _as_none
 
 
 class _Field(NamedTuple):

@@ -279,6 +279,15 @@ def some(schema: dict[str, Any], rng: random.Random) -> Any:
             return rng.choice([None, 1.5, -(2**63), 2**70, "text", [1, ["2"]], {"a": {"b": True}}])
 
 
+async def test_a_key_of_a_transaction_serves_only_its_own_request(served: Served) -> None:
+    async def add(n: int, **more: str) -> tuple[int, Any]:
+        body = {"then": [{"object": "hits", "call": "add", "with": {"n": n}}], "key": "k", **more}
+        return await served.call("POST", "/transaction", json.dumps(body))
+
+    assert await add(1) == await add(1, fingerprint="body") == (200, {"succeeded": True, "results": [1]})
+    assert (await add(8))[0] == 422
+
+
 async def test_a_transaction_compares_and_then_takes_one_branch(served: Served) -> None:
     def call(name: str, method: str, **arguments: object) -> dict[str, object]:
         return {"object": name, "call": method, "with": arguments}

@@ -92,7 +92,7 @@ class Release:
             await t.write(node.objects["orders"].delete, "none")
             return self.order(written)
 
-        return await node.transact(buy, key=key, name="buy")
+        return await node.transact(buy, key=key, name="buy", fingerprint=key)
 
     async def work(self, node, written):
         async def handle(_):

@@ -65,9 +65,9 @@ def shop(kind, value):
             return value
 
         position = await marks.setdefault("first", await events.position())
-        found = [await worker.transact(buy, key="k"), await items.get("a")]
+        found = [await worker.transact(buy, key="k", fingerprint="body"), await items.get("a")]
         found += [await aioraft.using(till, key="k").bill() for _ in range(2)]  # looked up, and then sent
-        found += [await aioraft.using(items, key="k").setdefault("b", value)]
+        found += [await aioraft.using(items, key="k", fingerprint="body").setdefault("b", value)]
         async with events.subscribe(after=position) as messages:
             found.append((await anext(messages)).value)
         for queue, handler in (jobs, handle), (steps, aioraft.transactional(handle)):

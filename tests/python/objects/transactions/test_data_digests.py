@@ -98,6 +98,8 @@ class LazyDict(dict):
         (decimal.Decimal("2.00"), 2),
         (NOON, NOON.astimezone(TOKYO)),
         (NOON.timetz(), NOON.astimezone(TOKYO).timetz()),
+        ({"a": 1, "pool": object(), object(): 2}, {"a": 1}),
+        ([1, object(), {2, object()}], [1, {2}]),
         (b"a", bytearray(b"a")),
         ([[1]] * 500, [[1] for _ in range(500)]),
     ],

@@ -174,7 +174,8 @@ async def test_outcomes_survive_the_replacement_of_all_members():
         await check_outcomes(Shop(first := cluster.nodes[0]))
         await first.snapshot()
         second = await cluster.add()
-        await second.remove_member(1)
+        await first.promote(2)
+        await first.remove(1)
         await check_outcomes(Shop(second))
 
 

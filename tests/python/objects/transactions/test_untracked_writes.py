@@ -341,7 +341,7 @@ async def test_an_option_warns_if_the_function_lacks_an_argument_of_that_name():
 
     async with shops() as it:
         transact = it.own.calls.transact
-        for option, value in {"name": "ann", "key": "k", "timeout": None, "fingerprint": "f"}.items():
+        for option, value in {"name": "ann", "timeout": None, "fingerprint": "f"}.items():
             with pytest.warns(aioraft.UsageWarning, match=f"{option}=") as caught:
                 assert await transact(function, **{option: value}) == (0, 0, 0, 0)
             assert [it.filename for it in caught] == [__file__]
