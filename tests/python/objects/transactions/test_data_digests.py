@@ -19,6 +19,7 @@ import msgspec
 import pydantic
 import pytest
 
+import aioraft
 from aioraft.objects._codec._data_digests import DIGEST_BYTES_MAX, DataDigest, is_same_data
 from aioraft.objects._transactions._request_data import data_of_transaction
 
@@ -203,6 +204,14 @@ def test_only_the_data_in_a_container_counts_and_the_rest_is_untouched():
     assert same(request("a"), request("a"))
     assert not same(request("a"), request("b"))
     assert [*numbers] == [1, 2]
+
+
+def test_the_state_of_a_replicated_object_is_not_data():
+    @dataclasses.dataclass
+    class Till(aioraft.Replicated):
+        cents: int = 0
+
+    assert same(Till(1), Till(2))
 
 
 def test_an_attribute_that_would_be_loaded_is_not_read():
