@@ -13,7 +13,9 @@ from tests.python.contract.declared import MACHINES, make_objects
 async def serve(names, machine_name, data_dir, settings):
     objects, config = make_objects(names), aioraft.Config(**settings)
     machine = MACHINES[machine_name]
-    async with aioraft.Node.from_env(objects=objects or None, state_machine=machine, data_dir=data_dir, config=config) as node:
+    async with aioraft.Node.from_env(
+        objects=objects or None, state_machine=machine, data_dir=data_dir, config=config
+    ) as node:
         await node.ready()
         print("started", flush=True)
         await asyncio.to_thread(sys.stdin.readline)

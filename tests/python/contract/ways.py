@@ -164,7 +164,9 @@ class Cluster(Way):
 
     async def start(self):
         # The checks would find that `Till.applied` is in no snapshot.
-        cluster = aioraft.testing.Cluster(3, self.machine, data_dir=self.data_dir, check_replicas=False, **self.declare())
+        cluster = aioraft.testing.Cluster(
+            3, self.machine, data_dir=self.data_dir, check_replicas=False, **self.declare()
+        )
         self.cluster = await self.enter(cluster)
         leader = await self.cluster.leader(timeout=DEADLINE_S)
         await self.use(self.cluster.nodes[leader.id % 3])

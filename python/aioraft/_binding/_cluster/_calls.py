@@ -537,8 +537,10 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
 
         `key`: an idempotency key. Once a transaction with this key has written, later ones return its result without
         running, for `Config.key_lifetime`. The result must take at most 64 KiB, and have the function's declared type.
-        A retry must use the same function, and the same `fingerprint`, such as the request's body, if both calls have
-        one. The function is identified by its `__qualname__`: after a rename, pass the previous name as `name`.
+        A retry must have the same function and equal data: its arguments, those of a `partial`, and the variables that
+        it captures. The function is identified by its `__qualname__`: after a rename, pass the previous name as `name`.
+
+        `fingerprint`: as for `propose`, it is compared instead of the data. See docs/reference/retries.md.
 
         `timeout`: the total for all attempts, in seconds, by default `Config.propose_timeout`; None retries
         indefinitely. It does not interrupt the function. `holding`: as for `propose`.
@@ -549,9 +551,10 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         - `LockLostError`: nothing is written, because `holding` had ended.
         - `OutcomeUnknownError`: all of it may be applied, or none. Retry it only with the same `key`.
         - `AppliedWithoutResultError`: `key` was used before, and that result was not kept.
-        - `KeyReusedError`: `key` was used by another call, which was applied.
+        - `KeyReusedError`: nothing is written, because `key` belongs to another request.
         - `ReentrantCallError`: the function tried to change data that it had read, bypassing `t.on`.
-        - `ConfigError`; `NodeClosedError`, `FatalError`: see their `outcome`.
+        - `ConfigError`: an argument is invalid, such as a `key` that was evidently meant for the function.
+        - `NodeClosedError`, `FatalError`: see their `outcome`.
 
         If it is cancelled after the function has returned, it may still be applied.
         """

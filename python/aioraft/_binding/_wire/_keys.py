@@ -1,7 +1,7 @@
 """`KeyedRequest`: the idempotency key of a state machine's command, and what tells its retries from other requests.
 
 The *request digest* has two halves: a hash of the request's data, and a hash of its `fingerprint`, or 0 without one.
-Both depend on the request's *operation*. The digest is in the log and in snapshots, so it must never change.
+Both depend on the key and the *operation*. The digest is in the log and in snapshots, so it must never change.
 """
 
 from __future__ import annotations
@@ -33,8 +33,10 @@ class KeyedRequest(NamedTuple):
         """`operation` is a hash of what is done with `data`, in 64 bits. Raises TypeError and `ConfigError`."""
         encoded_key = check_key(key).encode("utf-8", "surrogatepass")
         key_digest = hashlib.blake2b(encoded_key, digest_size=_KEY_DIGEST_BYTES).digest()
-        fingerprint_hash = 0 if fingerprint is None else hash_request(encode_fingerprint(fingerprint), operation)
-        return cls(key_digest, hash_request(data, operation), fingerprint_hash)
+        # The key itself is stored nowhere. So a reader of the log cannot test guesses of a secret in the fingerprint.
+        seed = hash_request(encoded_key, operation)
+        fingerprint_hash = 0 if fingerprint is None else hash_request(encode_fingerprint(fingerprint), seed)
+        return cls(key_digest, hash_request(data, seed), fingerprint_hash)
 
     def encode(self, lifetime_s: float) -> bytes:
         """Return the bytes that precede the command in its entry. The cluster remembers the key for `lifetime_s`."""
@@ -45,6 +47,8 @@ class KeyedRequest(NamedTuple):
 
         Fingerprints count only if both have one, so a deployment may add or remove that argument.
         """
+        data_hash: int
+        fingerprint_hash: int
         data_hash, fingerprint_hash = _REQUEST_DIGEST.unpack(request_digest)
         if fingerprint_hash and self.fingerprint_hash:
             return fingerprint_hash == self.fingerprint_hash

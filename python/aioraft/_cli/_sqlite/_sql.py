@@ -86,7 +86,7 @@ async def _send(arguments: argparse.Namespace, script: Script, write: RequestBui
         if write is None:
             queries = [Statement(statement.sql) for statement in script.statements]
             return await connect(client).fetch_batch(*queries, stale=arguments.stale)
-        return await connect(client)._write(write, None, None, arguments.timeout)
+        return await connect(client)._write(write, key=None, fingerprint=None, holding=None, timeout=arguments.timeout)
 
 
 def _as_json(result: Result[Row]) -> StatementResult:

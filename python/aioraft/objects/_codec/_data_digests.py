@@ -39,6 +39,7 @@ from zlib import crc32
 from ..._binding._codec._lowering import encoder, unchanged
 from ..._binding._codec._scalars import scalar_of
 from ..._binding._codec._type_hints import msgspec, style_of
+from ..._core import hash_request
 
 _HASH_BYTES: Final = 6
 _HEAD_BYTES: Final = 2 * _HASH_BYTES
@@ -91,13 +92,18 @@ class DataDigest:
     looked at, because even `isinstance` would wake a lazy proxy.
     """
 
-    def __init__(self, *, names_classes: bool = True) -> None:
-        """Without `names_classes`, records of different classes may be equal. The module of a class never counts."""
+    def __init__(self, salt: str = "", *, names_classes: bool = True) -> None:
+        """Without `names_classes`, records of different classes may be equal. The module of a class never counts.
+
+        A digest is stored, and its data may not be, as with a password. So a request's `salt` is its idempotency key,
+        which is not stored either. A reader of the log then cannot test guesses against the digest.
+        """
         self.is_mutable = False
         """Whether a container or a record was added, so that the same values may have another digest later."""
         self._names_classes = names_classes
-        self._all = b""
-        self._required = b""
+        self._salt = salt.encode("utf-8", "surrogatepass")
+        self._all = self._salt
+        self._required = self._salt
         self._optional: dict[int, int] = {}
         self._ancestors: frozenset[int] = frozenset()
         """The IDs of the containers in the columns above the present one."""
@@ -137,7 +143,8 @@ class DataDigest:
         if part is None:
             self._required += data
         else:
-            self._optional[part] = crc32(data, self._optional.get(part, 0))
+            checksum = self._optional[part] if part in self._optional else hash_request(self._salt, part)
+            self._optional[part] = crc32(data, checksum & 0xFFFF_FFFF)
 
     def _add_column(self, path: str, values: list[Any], part: int | None) -> None:
         kinds = {*map(type, values)}

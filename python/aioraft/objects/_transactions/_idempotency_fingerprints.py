@@ -25,8 +25,9 @@ from typing import Any, Final, NamedTuple, cast
 
 from ..._binding._codec._utc_offsets import in_utc
 from ..._binding._codec._values import builtin, decoder_of, encoder, raw
-from ..._binding._errors import ConfigError, KeyReusedError, describe_type
+from ..._binding._errors import KeyReusedError
 from ..._binding._runtime._accept_sync_nodes import SyncObject
+from ..._binding._wire._keys import encode_fingerprint
 from ..._binding._wire._outcomes import of_error
 from .._classes._bound_command import Method
 from .._classes._replicated import Replicated
@@ -79,11 +80,7 @@ def _half_of(data: str | bytes) -> bytes:
 
 def digest_fingerprint(fingerprint: str | bytes | None) -> bytes | None:
     """Return the second half of the call digest for the argument `fingerprint=`. Raises `ConfigError`."""
-    if not isinstance(fingerprint, str | bytes | None):
-        raise ConfigError(
-            f"fingerprint = {describe_type(fingerprint)}: it must be str or bytes, such as a request's body"
-        )
-    return None if fingerprint is None else _half_of(fingerprint)
+    return None if fingerprint is None else _half_of(encode_fingerprint(fingerprint))
 
 
 def digests_of_function(function: Any, name: str | None, fingerprint: bytes | None) -> FunctionDigests:

@@ -23,10 +23,10 @@ from .._codec._data_digests import DataDigest
 _ACCUMULATING_METHODS: Final = frozenset({"add", "append", "appendleft", "extend"})
 
 
-def data_of_command(signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+def data_of_command(key: str, signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
     """Return the digest of a command's arguments. Raises TypeError if the command does not take them."""
     names_classes, parameters = _plan_of_command(signature)
-    digest = DataDigest(names_classes=names_classes)
+    digest = DataDigest(key, names_classes=names_classes)
     for (path, is_optional), value in zip(parameters, signature.bind(args, kwargs), strict=True):
         # The token of an `Exactly` stands for the stored value, which the first call may have replaced.
         digest.add(path, value.expected if type(value) is Exactly else value, is_optional=is_optional)
@@ -46,9 +46,9 @@ def _plan_of_command(signature: Signature) -> tuple[bool, list[tuple[str, bool]]
     return has_choice, [(str(at), name in signature.defaults) for at, name in enumerate(signature.hints)]
 
 
-def data_of_transaction(function: Any, args: tuple[Any, ...], called: bytes) -> DataDigest:
+def data_of_transaction(key: str, function: Any, args: tuple[Any, ...], called: bytes) -> DataDigest:
     """Return the digest of a transaction's data. `called` stands for what a lambda calls, or is empty."""
-    digest = DataDigest()
+    digest = DataDigest(key)
     _add_call(digest, "", function, (None, *args), set())  # None takes the place of the `Transaction`
     if called:
         digest.add("calls", called, is_optional=True)

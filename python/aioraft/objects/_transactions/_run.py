@@ -87,6 +87,7 @@ class Keyed(NamedTuple):
     key.
     """
 
+    key: str
     key_digest: str
     call_digests: FunctionDigests
     request: bytes
@@ -104,17 +105,18 @@ class Keyed(NamedTuple):
         fingerprint: str | bytes | None,
     ) -> Keyed:
         call_digests = digests_of_function(function, name, digest_fingerprint(fingerprint))
-        data = data_of_transaction(function, args, call_digests.called)
+        key_digest = digest_key(key, "")
+        data = data_of_transaction(key, function, args, call_digests.called)
         request = request_digest(data.finish(), has_fingerprint=fingerprint is not None)
         # With a fingerprint, the data counts only for a retry from another build, which has objects of its own.
         is_watched = data.is_mutable and fingerprint is None
-        return cls(digest_key(key, ""), call_digests, request, args if is_watched else None)
+        return cls(key, key_digest, call_digests, request, args if is_watched else None)
 
     def request_after(self, function: Callable[..., Any]) -> bytes:
         """Return the request digest to store, once the function has run."""
         if self.mutable_args is None:
             return self.request
-        data = data_of_transaction(function, self.mutable_args, self.call_digests.called)
+        data = data_of_transaction(self.key, function, self.mutable_args, self.call_digests.called)
         return with_changed_data(self.request, data.finish())
 
 

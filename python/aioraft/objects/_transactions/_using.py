@@ -7,6 +7,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from ..._binding._errors import ConfigError, describe_type
 from ..._binding._log._fences import Holding
+from ..._binding._wire._entries import check_key
 from .._classes._bound_command import Method
 from .._classes._commands import Command
 from .._classes._keyed_and_fenced_commands import Guards
@@ -75,7 +76,8 @@ class _Idempotency(NamedTuple):
     fingerprint: bytes | None
 
     def digest_request(self, signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        request = request_digest(data_of_command(signature, args, kwargs), has_fingerprint=self.fingerprint is not None)
+        data = data_of_command(check_key(self.key), signature, args, kwargs)
+        request = request_digest(data, has_fingerprint=self.fingerprint is not None)
         return with_request_digest(self.fingerprint, request)
 
     def digest_call(self, call: Call, request: bytes) -> bytes:

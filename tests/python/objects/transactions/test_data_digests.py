@@ -253,7 +253,7 @@ def handle(customer, lines):
     return lambda t: print(t, [(it, customer) for it in lines], {"x": prices, "y": -1}, sep="a", end=("b", 7))
 
 function = handle("ann", {Line("a"), Line("b", 2), Line("c"), "d", "e"})
-print(data_of_transaction(function, (), b"").finish().hex())
+print(data_of_transaction("key", function, (), b"").finish().hex())
 """
 
 
@@ -262,7 +262,7 @@ print(data_of_transaction(function, (), b"").finish().hex())
 def test_a_digest_is_the_same_in_every_process_and_release(seed):
     environment = os.environ | {"PYTHONHASHSEED": seed}
     printed = subprocess.check_output([sys.executable, "-c", PROGRAM], env=environment, text=True)
-    assert printed.strip() == "1fd1441b251ce64a15b9c308786c43f12640"
+    assert printed.strip() == "c861f1df96f68efc62328552786c722f959a"
 
 
 # The data of a transaction
@@ -272,7 +272,7 @@ def buy(t, customer, item="bolt", *more, express=False, **options): ...
 
 
 def same_call(first, second):
-    digests = [data_of_transaction(function, tuple(args), b"").finish() for function, *args in (first, second)]
+    digests = [data_of_transaction("key", function, tuple(args), b"").finish() for function, *args in (first, second)]
     return is_same_data(*digests)
 
 
@@ -366,3 +366,11 @@ def test_the_counters_and_logs_of_a_function_are_not_compared():
         return run
 
     assert same_call((make(0, []),), (make(5, [1]),))
+
+
+def test_without_the_idempotency_key_no_part_of_a_digest_can_be_guessed():
+    async def register(t, password, hint=""): ...
+
+    first, second = (data_of_transaction(key, register, ("secret", "pet"), b"").finish() for key in ("ann", "bob"))
+    for part in slice(0, 6), slice(6, 12), slice(14, 18):
+        assert first[part] != second[part]
