@@ -17,7 +17,7 @@ from ._entries import check_key
 _KEY_DIGEST_BYTES: Final = 16
 """If two keys had the same digest, the second command would count as a retry. With 128 bits, that does not happen."""
 
-_REQUEST_DIGEST: Final = struct.Struct("<QQ")
+_HASH_BYTES: Final = 8
 _ENCODED: Final = struct.Struct(f"<QQ{_KEY_DIGEST_BYTES}sQ")
 
 
@@ -47,9 +47,8 @@ class KeyedRequest(NamedTuple):
 
         Fingerprints count only if both have one, so a deployment may add or remove that argument.
         """
-        data_hash: int
-        fingerprint_hash: int
-        data_hash, fingerprint_hash = _REQUEST_DIGEST.unpack(request_digest)
+        data_hash = int.from_bytes(request_digest[:_HASH_BYTES], "little")
+        fingerprint_hash = int.from_bytes(request_digest[_HASH_BYTES:], "little")
         if fingerprint_hash and self.fingerprint_hash:
             return fingerprint_hash == self.fingerprint_hash
         # A command has no digest while the release's gate is shut, or if it comes from a client of 0.6.0.
