@@ -1216,7 +1216,7 @@ class OutcomeRecorder:
     the result, or None for each that is not kept. Without `keep`, only the verdicts are kept.
 
     `journal` is the directory for a state machine that stores its own state, through the entry `durable_index`. `warn`
-    gets the reason whenever writing there begins to fail. Raises OSError if it cannot be read.
+    gets the rest of a sentence about it, if it is damaged, and whenever writing there begins to fail. Raises OSError if it cannot be read.
     """
     def __new__(cls, /, *, keep: "object", journal: "str | None", durable_index: "int", warn: "object") -> OutcomeRecorder: ...
 

@@ -40,7 +40,7 @@ def open_recorder(machine: StateMachine[Any] | None, data_dir: str | None, durab
             keep=keep if machine is not None and machine._aioraft_keeps_results else None,
             journal=journal,
             durable_index=durable_index,
-            warn=functools.partial(_log.warning, "%s cannot be written, so this node tries again later: %s", journal),
+            warn=functools.partial(_log.warning, "%s %s", journal),
         )
     except OSError as error:
         raise ConfigError(

@@ -238,7 +238,10 @@ def result_of(receipt: Receipt, what: str, read: Callable[[bytes], Any]) -> Any:
     try:
         if result is not None:
             return read(result)
-        why = f"had more than {RESULT_BYTES_MAX} bytes, or not the declared type"
+        why = (
+            f"was not kept, because it had more than {RESULT_BYTES_MAX} bytes, or was neither JSON data nor of the "
+            "function's return type, which a lambda cannot declare"
+        )
     except ValueError:
         why = "does not match the type that this build declares"
     raise _not_kept_error(

@@ -41,8 +41,11 @@ _WILDCARD: Final = bytes(_HALF_BYTES)
 CALL_DIGEST_BYTES: Final = 2 * _HALF_BYTES
 REQUEST_DIGEST_BYTES_MAX: Final = 1 + 2 * (1 + DIGEST_BYTES_MAX)
 
-_WITH_FINGERPRINT: Final = b"\1"
 _WITHOUT_FINGERPRINT: Final = b"\0"
+_WITH_FINGERPRINT: Final = b"\1"
+_COMMAND_WITH_FINGERPRINT: Final = b"\2"
+"""The first half of a command's call digest stands for keys of its object. They are data, so a fingerprint replaces
+them too."""
 
 ANY_CALL: Final = _WILDCARD + _WILDCARD
 """The call digest that matches all others."""
@@ -159,7 +162,7 @@ def _argument_splitter() -> Callable[[bytes], list[Any]]:
 
 
 def request_digest(data: bytes, *, has_fingerprint: bool) -> bytes:
-    """Return the request digest of a call whose data has the digest `data`."""
+    """Return the request digest of a transaction whose data has the digest `data`."""
     return b"%b%c%b" % (_WITH_FINGERPRINT if has_fingerprint else _WITHOUT_FINGERPRINT, len(data), data)
 
 
@@ -171,9 +174,10 @@ def with_changed_data(request: bytes, data: bytes) -> bytes:
     return request if data == request[2:] else b"%b%c%b" % (request, len(data), data)
 
 
-def with_request_digest(fingerprint: bytes | None, request: bytes) -> bytes:
+def digests_for_entry(fingerprint: bytes | None, data: bytes) -> bytes:
     """Return the `Guarded.fingerprint` of a command: the second half of its call digest, and its request digest."""
-    return (fingerprint or _WILDCARD) + request
+    kind = _WITHOUT_FINGERPRINT if fingerprint is None else _COMMAND_WITH_FINGERPRINT
+    return b"%b%b%c%b" % (fingerprint or _WILDCARD, kind, len(data), data)
 
 
 def _data_digests_in(request: bytes) -> list[bytes]:
@@ -181,9 +185,14 @@ def _data_digests_in(request: bytes) -> list[bytes]:
     return [*filter(None, (request[2:end], request[end + 1 :]))]
 
 
+def _have_fingerprints(stored: bytes, asked: bytes) -> bool:
+    """Whether both of two request digests belong to calls with a fingerprint. Either may be empty."""
+    return {stored[:1], asked[:1]}.isdisjoint({b"", _WITHOUT_FINGERPRINT})
+
+
 def _has_other_data(stored: bytes, asked: bytes) -> bool:
     """Whether two request digests show that their calls differ. Either may be empty."""
-    if not stored or not asked or stored[:1] == asked[:1] == _WITH_FINGERPRINT:
+    if not stored or not asked or _have_fingerprints(stored, asked):
         return False
     return not any(
         is_same_data(first, retry) for first in _data_digests_in(stored) for retry in _data_digests_in(asked)
@@ -195,7 +204,12 @@ def reused_key_receipt(index: int, stored: bytes, asked: bytes) -> Receipt | Non
 
     Each has a call digest, and perhaps a request digest after it. The first was applied at the entry `index`.
     """
-    for start, what in ((0, "function, or another key of the object"), (_HALF_BYTES, "fingerprint")):
+    stored_request = stored[CALL_DIGEST_BYTES:]
+    asked_request = asked[CALL_DIGEST_BYTES:]
+    halves = {0: "function, or another key of the object", _HALF_BYTES: "fingerprint"}
+    if asked_request.startswith(_COMMAND_WITH_FINGERPRINT) and _have_fingerprints(stored_request, asked_request):
+        del halves[0]
+    for start, what in halves.items():
         stored_half = stored[start : start + _HALF_BYTES]
         asked_half = asked[start : start + _HALF_BYTES]
         # A lookup without a digest has empty halves.
@@ -206,7 +220,7 @@ def reused_key_receipt(index: int, stored: bytes, asked: bytes) -> Receipt | Non
                 "and this one was not: look at what the first has done"
             )
             return Receipt(index, None, of_error(KeyReusedError(message, index)))
-    if _has_other_data(stored[CALL_DIGEST_BYTES:], asked[CALL_DIGEST_BYTES:]):
+    if _has_other_data(stored_request, asked_request):
         message = (
             f"this idempotency key belongs to a call with other data, at index {index}, so nothing was applied now: "
             "use a new key for a new request. If a retry may differ, as by a new ID or time, pass the same "

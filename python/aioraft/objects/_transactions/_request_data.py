@@ -134,6 +134,9 @@ def _add_captured(digest: DataDigest, prefix: str, function: Any, seen: set[obje
             continue
         path = f"{prefix}${at if is_lambda else name}"
         digest.add(path, value, is_optional=is_optional)
+        # A closure may be given the operation itself, as the wrapper of a decorator is. `called` covers a lambda's.
+        if not is_lambda and type(value) in (types.FunctionType, types.MethodType):
+            digest.add(f"{path}()", getattr(value, "__name__", None), is_optional=True)
         if _may_carry_data(value) and id(value) not in seen:
             seen.add(id(value))
             _add_call(digest, f"{path}/", value, (), seen)

@@ -15,7 +15,7 @@ from .._classes._replicated import GUARDS, Replicated, members_of
 from .._classes._signature import Signature
 from .._log._backend import Call
 from .._wire._type_ids import NO_MIGRATIONS
-from ._idempotency_fingerprints import digest_fingerprint, digest_of_command, request_digest, with_request_digest
+from ._idempotency_fingerprints import digest_fingerprint, digest_of_command, digests_for_entry
 from ._request_data import data_of_command
 
 T = TypeVar("T", bound=Replicated)
@@ -36,7 +36,7 @@ def using(
     and its key stays unused. A command of a custom class raises `ApplyError` each time.
 
     `fingerprint`: what identifies the request, such as its body, if a retry may carry a new ID or time. If both calls
-    have one, it is compared instead of the arguments. They must still name the same key of a ready-made object.
+    have one, it is compared instead of the arguments.
 
     `holding`: as for `Node.propose`. Commands also take `holding=` themselves, unless they have such an argument.
 
@@ -77,8 +77,7 @@ class _Idempotency(NamedTuple):
 
     def digest_request(self, signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         data = data_of_command(check_key(self.key), signature, args, kwargs)
-        request = request_digest(data, has_fingerprint=self.fingerprint is not None)
-        return with_request_digest(self.fingerprint, request)
+        return digests_for_entry(self.fingerprint, data)
 
     def digest_call(self, call: Call, request: bytes) -> bytes:
         target, command, args, kwargs = call

@@ -14,8 +14,20 @@ use std::path::PathBuf;
 use super::segment::{Segment, decode_records};
 use super::store::{Change, SegmentId, Store};
 
+/// The length and the checksum.
+const FRAME_HEADER_BYTES: usize = 8;
+
 /// A file has this name until it replaces that of a segment.
 const TEMPORARY_NAME: &str = "new";
+
+/// What a journal has.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// Its records.
+    pub store: Store,
+    /// Whether some could not be read.
+    pub is_damaged: bool,
+}
 
 /// The files of one store.
 #[derive(Debug)]
@@ -35,21 +47,28 @@ impl Journal {
     ///
     /// # Errors
     /// The directory or a file cannot be read.
-    pub fn read(&mut self, durable: u64) -> io::Result<Store> {
+    pub fn read(&mut self, durable: u64) -> io::Result<Contents> {
         let files = match fs::read_dir(&self.directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Store::journaled([])),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(Contents { store: Store::journaled([]), is_damaged: false });
+            }
             files => files?,
         };
         let mut segments = Vec::new();
         let mut shortened = Vec::new();
+        let mut is_damaged = false;
         for file in files {
             let Some(id) = file?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
             let id = SegmentId::from(id);
             let bytes = fs::read(self.path_of(id))?;
-            let records = || decode_frames(&bytes).flat_map(decode_records);
+            let frames = decode_frames(&bytes).collect::<Vec<_>>();
+            let is_whole =
+                frames.iter().map(|records| FRAME_HEADER_BYTES + records.len()).sum::<usize>() == bytes.len();
+            is_damaged |= !is_whole;
+            let records = || frames.iter().copied().flat_map(decode_records);
             // The later entries are applied again. In a directory that begins anew, they are those of another log.
             let segment = Segment::sealed(records().filter(|record| record.index <= durable));
-            if segment.record_count() < records().count() {
+            if !is_whole || segment.record_count() < records().count() {
                 shortened.push(id);
             }
             segments.push((id, segment));
@@ -60,7 +79,7 @@ impl Journal {
         for id in shortened {
             store.mark_replaced(id);
         }
-        Ok(store)
+        Ok(Contents { store, is_damaged })
     }
 
     /// Writes the changes of `store`. They then survive the end of the process, but not yet a power failure.
@@ -162,7 +181,7 @@ mod tests {
     /// Writes the records of the keys 1 to 3, at the indexes of the same numbers, each in a frame of its own.
     fn write_three(directory: &tempfile::TempDir) -> (Journal, Store) {
         let mut journal = Journal::new(directory.path().join("journal"));
-        let mut store = journal.read(0).unwrap();
+        let mut store = journal.read(0).unwrap().store;
         for number in 1..=3 {
             store.insert(&record(number.into(), number, b"outcome"), TTL_NS);
             journal.write(&mut store).unwrap();
@@ -182,10 +201,10 @@ mod tests {
     fn s6_the_records_of_entries_that_the_state_lacks_are_dropped_for_good() {
         let directory = tempfile::tempdir().unwrap();
         let (mut journal, _) = write_three(&directory);
-        assert_eq!(known_keys(&journal.read(9).unwrap()), [1, 2, 3]);
-        let mut store = journal.read(2).unwrap();
+        assert_eq!(known_keys(&journal.read(9).unwrap().store), [1, 2, 3]);
+        let mut store = journal.read(2).unwrap().store;
         journal.write(&mut store).unwrap();
-        assert_eq!(known_keys(&journal.read(9).unwrap()), [1, 2]);
+        assert_eq!(known_keys(&journal.read(9).unwrap().store), [1, 2]);
     }
 
     #[test]
@@ -199,7 +218,7 @@ mod tests {
             flipped[at] ^= 1;
             for bytes in [&flipped, &sound[..at]] {
                 fs::write(&path, bytes).unwrap();
-                assert_eq!(known_keys(&journal.read(9).unwrap()).len(), at / (sound.len() / 3));
+                assert_eq!(known_keys(&journal.read(9).unwrap().store).len(), at / (sound.len() / 3));
             }
         }
     }
@@ -212,7 +231,7 @@ mod tests {
         store.insert(&record(4, 4, b"outcome"), TTL_NS);
         assert!(journal.write(&mut store).is_err());
         journal.write(&mut store).unwrap();
-        assert_eq!(known_keys(&journal.read(9).unwrap()), [1, 2, 3, 4]);
+        assert_eq!(known_keys(&journal.read(9).unwrap().store), [1, 2, 3, 4]);
     }
 
     #[test]

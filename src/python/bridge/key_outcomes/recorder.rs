@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
 use super::copies::Copies;
-use super::journal::{self, Journal};
+use super::journal::{self, Contents, Journal};
 use super::segment::{Record, Segment, decode_records};
 use super::store::Store;
 use crate::app_channel::AppliedCommand;
@@ -75,7 +75,7 @@ impl AsRef<[u8]> for SharedBytes {
 /// the result, or None for each that is not kept. Without `keep`, only the verdicts are kept.
 ///
 /// `journal` is the directory for a state machine that stores its own state, through the entry `durable_index`. `warn`
-/// gets the reason whenever writing there begins to fail. Raises OSError if it cannot be read.
+/// gets the rest of a sentence about it, if it is damaged, and whenever writing there begins to fail. Raises OSError if it cannot be read.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct OutcomeRecorder {
     keep: Option<Py<PyAny>>,
@@ -98,10 +98,14 @@ impl OutcomeRecorder {
         warn: Py<PyAny>,
     ) -> PyResult<Self> {
         let mut journal = journal.map(Journal::new);
-        let store = match &mut journal {
+        let Contents { store, is_damaged } = match &mut journal {
             Some(journal) => py.detach(|| journal.read(durable_index))?,
-            None => Store::default(),
+            None => Contents::default(),
         };
+        if is_damaged {
+            let consequence = "so this node does not know the outcomes of some earlier calls with an idempotency key";
+            warn.call1(py, (format!("has an incomplete or damaged file, as after a power failure, {consequence}"),))?;
+        }
         let recorded = Mutex::new(Recorded { store, journal, ..Recorded::default() });
         let recorder =
             Self { keep, warn, recorded, flush_due_ns: AtomicU64::new(0), is_failing: AtomicBool::new(false) };
@@ -211,7 +215,9 @@ impl OutcomeRecorder {
     fn report(&self, py: Python<'_>, result: io::Result<()>) -> PyResult<()> {
         let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
         match result {
-            Err(error) if !was_failing => self.warn.call1(py, (error.to_string(),)).map(drop),
+            Err(error) if !was_failing => {
+                self.warn.call1(py, (format!("cannot be written, so this node tries again later: {error}"),)).map(drop)
+            }
             _ => Ok(()),
         }
     }

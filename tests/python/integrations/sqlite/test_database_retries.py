@@ -158,6 +158,20 @@ async def test_outcomes_leave_the_disk_with_their_keys(tmp_path):
         assert not os.listdir(tmp_path / "node-1/key-outcomes")
 
 
+async def test_a_damaged_journal_is_reported_once_and_gives_no_wrong_outcome(tmp_path, caplog):
+    async with single_node(tmp_path) as node:
+        assert [await sell(node, item) for item in ("bolt", "nut")] == [1, 2]
+    [file] = (tmp_path / "key-outcomes").iterdir()
+    file.write_bytes(file.read_bytes()[:-1] + b"\x07")
+    for _ in range(2):
+        async with single_node(tmp_path) as node:
+            assert await sell(node, "bolt") == 1
+            with pytest.raises(aioraft.AppliedWithoutResultError, match="no record") as unknown:
+                await sell(node, "nut")
+            assert unknown.value.accepted is None
+    assert caplog.text.count("damaged file") == 1
+
+
 async def test_a_journal_that_cannot_be_written_stops_no_write_and_is_made_up_for(tmp_path, caplog):
     journal = tmp_path / "key-outcomes"
     async with single_node(tmp_path) as node:

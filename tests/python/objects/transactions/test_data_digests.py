@@ -356,6 +356,19 @@ def test_the_data_that_a_function_brings_along_is_compared(make):
     assert not same_call((make("ann"),), (make("bob"),))
 
 
+def test_the_function_that_a_closure_was_given_is_compared():
+    def refund(t, customer): ...
+
+    def decorated(operation):
+        def wrapper(t):
+            operation(t, "ann")
+
+        return wrapper
+
+    assert same_call((decorated(buy),), (decorated(buy),))
+    assert not same_call((decorated(buy),), (decorated(refund),))
+
+
 def test_the_counters_and_logs_of_a_function_are_not_compared():
     def make(count, attempts):
         def run(t):

@@ -59,6 +59,13 @@ async def test_fingerprints_replace_the_data(write):
             await write(it.own, 1, fingerprint="other")
 
 
+async def test_a_fingerprint_also_replaces_the_key_of_the_object():
+    async with shops() as it:
+        for new_id in "first ID", "second ID":
+            assert await aioraft.using(it.own.stock, key="k", fingerprint="body").increment(new_id, 5) == 5
+        assert await it.own.stock.items() == {"first ID": 5}
+
+
 @WRITES
 @pytest.mark.parametrize(("first", "retry"), [(None, "body"), ("body", None)])
 async def test_the_data_counts_if_only_one_call_has_a_fingerprint(write, first, retry):
