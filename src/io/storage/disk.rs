@@ -13,6 +13,7 @@
 //! | `log/LOCK` | raft-engine's lock |
 //! | `snapshots/*.snapshot` | complete snapshots. One is in use once a record in the log names it (rule D1) |
 //! | `snapshots/*.part` | incomplete snapshots (`snapshot/file_name.rs`) |
+//! | `key-outcomes/*` | the outcomes of keyed commands, if the state machine stores its own state. The Python bridge writes them (`key_outcomes/journal.rs`) |
 //!
 //! A node opens the directory with [`open`]. [`view()`] reads it without changing it.
 //!

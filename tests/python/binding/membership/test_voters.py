@@ -148,10 +148,11 @@ async def test_with_leave_on_close_all_but_the_seeds_leave(site: Site) -> None:
 
 def test_setting_aside_continues_after_a_crash(tmp_path: pathlib.Path) -> None:
     (tmp_path / "forgotten-3-a.part" / "log").mkdir(parents=True)
+    (tmp_path / "key-outcomes").mkdir()
     for name in ("guard", "own.db"):
         (tmp_path / name).touch()
     assert finish_archiving(str(tmp_path))
-    assert sorted(it.name for it in (tmp_path / "forgotten-3-a").iterdir()) == ["guard", "log"]
+    assert sorted(it.name for it in (tmp_path / "forgotten-3-a").iterdir()) == ["guard", "key-outcomes", "log"]
     assert (tmp_path / "own.db").exists()
 
 
