@@ -54,6 +54,11 @@ def with_short_calls(count: int, defaults: bytes, decode: Callable[[bytes], T]) 
     return complete
 
 
+def reports_gate(version: str) -> bool:
+    """Whether a node of this release reports `gate_held_by`. From 0.6.0, that list arrives empty."""
+    return not version.startswith("0.6.")
+
+
 # Tracebacks as whitespace
 
 _WHITESPACE: Final = b" \t\n\r"

@@ -293,8 +293,9 @@ class Status:
     machine: MachineStatus | None = None
     """The node's state machines; None if it has none, briefly after startup, and in the status of a group."""
     gate_held_by: tuple[int, ...] = ()
-    """The members that last ran the previous release of aioraft. While there is one, the cluster behaves as that
-    release did, and can be rolled back to it."""
+    """The members that are not known to run this release of aioraft, including any that is down. While there is one,
+    the cluster behaves as the previous release did, and can be rolled back to it. It is empty on a client or worker
+    whose node runs that release."""
 
     @property
     def voters(self) -> int:

@@ -57,6 +57,7 @@ def node_answer(
         trouble=None,
         stall=None,
         difference=None,
+        gate_held_by=[],
         unswitched_logs=0,
         memory=None,
         memory_trouble=None,
