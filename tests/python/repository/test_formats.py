@@ -22,6 +22,7 @@ from tests.formats import (
     cluster_archive,
     database_archive,
     jobs_archive,
+    keys_archive,
     lists_archive,
     make_archive,
     merges_archive,
@@ -59,13 +60,63 @@ def unpacked(archive: pathlib.Path, folder: pathlib.Path, name: str = "data") ->
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_there_is_an_archive_of_the_format_that_is_written_now(tmp_path: pathlib.Path) -> None:
-    formats = {unpacked(archive, tmp_path / archive.name)[1]["format"] for archive in CLUSTERS}
-    await make_archive.fill_transactions(tmp_path / "new/data")  # it begins with format 1
-    text = (tmp_path / "new/data/FORMAT").read_text()
-    assert text == f"aioraft data directory, format {max(formats)}\n"
-    await versions_archive.fill(tmp_path / "upgraded")  # only an upgrade needs the next one
-    archived, _ = unpacked(versions_archive.ARCHIVE, tmp_path)
-    assert (tmp_path / "upgraded/data/FORMAT").read_text() == (archived / "FORMAT").read_text()
+    archived, _ = unpacked(keys_archive.ARCHIVE, tmp_path, "data/machine")
+    await make_archive.fill_transactions(tmp_path / "new/data")
+    await versions_archive.fill(tmp_path / "upgraded")
+    for name in "new", "upgraded":
+        assert (tmp_path / name / "data/FORMAT").read_text() == (archived / "FORMAT").read_text()
+
+
+@pytest.mark.parametrize(("kind", "way"), [("machine", "start"), ("database", "start"), ("database", "restore")])
+@pytest.mark.asyncio
+async def test_s6_stored_keys_keep_their_outcomes_and_their_requests(
+    kind: str, way: str, tmp_path: pathlib.Path
+) -> None:
+    data_dir, expected = unpacked(keys_archive.ARCHIVE, tmp_path, f"data/{kind}")
+    if way == "restore":
+        data_dir = tmp_path / "restored"
+        assert _cli.main(["restore", str(tmp_path / "backup"), str(data_dir)]) == 0
+    assert _cli.main(["inspect", str(data_dir)]) == 0
+    assert _core.inspect(str(data_dir))["format"] == 10
+    async with keys_archive.node(kind, data_dir) as node:
+        for place, outcomes in expected[kind].items():
+            assert await keys_archive.outcomes(kind, node, place) == outcomes
+            key = f"with a fingerprint, {place}"
+            assert await keys_archive.deposit(kind, node, 7, key=key, fingerprint="body") == outcomes[-1]
+            for options in {"key": f"accepted, {place}"}, {"key": key, "fingerprint": "another body"}:
+                with pytest.raises(aioraft.KeyReusedError):
+                    await keys_archive.deposit(kind, node, 7, **options)
+        assert await keys_archive.deposit(kind, node, 0) == expected[kind]["log"][-1]
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_r3_a_cluster_of_0_6_0_gets_format_10_once_its_last_member_is_upgraded(tmp_path: pathlib.Path) -> None:
+    def formats() -> list[int]:
+        return [int((folder / str(number) / "FORMAT").read_text().split()[-1]) for number in addresses]
+
+    folder, expected = unpacked(make_archive.HERE / "cluster-7-0.6.0.tar.gz", tmp_path)
+    with reserved_addresses(3) as addresses:
+        members = [cluster_archive.Member(number, addresses, folder, expected["format"]) for number in addresses]
+        first, second, last = (member.node for member in members)
+        try:
+            await asyncio.gather(members[0].start(), members[1].start())
+            await first.propose(b"shut", key="shut")
+            assert (first.status().gate_held_by, formats()) == ((3,), [7, 7, 7])
+
+            await members[2].start()
+            await until(lambda: not any(it.node.status().gate_held_by for it in members), "all know of the upgrade")
+            await first.propose(b"open", key="open")
+            with pytest.raises(aioraft.KeyReusedError):
+                await last.propose(b"other data", key="open")
+            for key in *cluster_archive.PLACES, "shut":  # these were recorded without their data
+                with pytest.raises(aioraft.AppliedWithoutResultError):
+                    await second.propose(b"other data", key=key)
+            assert formats() == [10, 10, 10]
+            state = expected["state"] | {"lines": [*cluster_archive.PLACES, "shut", "open"]}
+            assert [await member.describe() for member in members] == [state] * 3
+        finally:
+            await asyncio.gather(*(member.node.aclose() for member in members))
 
 
 @pytest.mark.parametrize("name", ["data", "backup"])
@@ -99,6 +150,7 @@ async def test_a_sqlite_cluster_keeps_its_rows_its_schema_and_its_groups(release
             with pytest.raises(aioraft.ApplyError, match="UNIQUE"):
                 await nodes[-1].propose(sqlite_archive.insert("twice"))
             assert (await jobs.get()).item == "welcome"
+    assert _core.inspect(str(folder / str(members)))["format"] == 10
 
 
 @pytest.mark.slow
@@ -178,10 +230,10 @@ async def test_c14_a_member_of_an_earlier_release_answers_stale_reads_without_a_
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["log", "snapshot"])
 @pytest.mark.asyncio
-async def test_r3_the_first_job_of_a_group_raises_the_format_of_each_copy(
+async def test_r3_the_first_write_of_a_group_raises_the_format_of_each_copy(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture, way: str
 ) -> None:
-    """A release without the mends then refuses the directory, instead of running without that group."""
+    """The previous release then refuses the directory, instead of running without that group."""
 
     def formats() -> list[int]:
         return [_core.inspect(str(data_dir))["format"] for data_dir in sorted(tmp_path.iterdir())]
@@ -189,30 +241,29 @@ async def test_r3_the_first_job_of_a_group_raises_the_format_of_each_copy(
     caplog.set_level(logging.INFO, "aioraft")
     config = aioraft.Config(snapshot_trail=0, election_timeout=0.3, heartbeat_interval=0.03)
     async with Cluster(3, make_archive.Stock, data_dir=tmp_path, config=config) as cluster:
-        desks = [await node.groups("desks", Queue[str]).open("north") for node in cluster.nodes]
+        desks = [await node.groups("desks", make_archive.Stock).open("north") for node in cluster.nodes]
         await cluster.crash(3)
         assert formats() == [2, 2, 2]
-        await desks[0].state.put("a job")
+        await desks[0].propose(b'["bolt", 1]')
         for desk in desks[:2] if way == "snapshot" else ():
-            await desk.state.size()
+            await desk.read_barrier()
             await desk.snapshot()
-        assert formats() == [7, 7, 2]
-        desk = await (await cluster.restart(3)).groups("desks", Queue[str]).open("north")
-        assert await desk.state.size() == 1
-        assert formats() == [7, 7, 7]
+        assert formats() == [10, 10, 2]
+        desk = await (await cluster.restart(3)).groups("desks", make_archive.Stock).open("north")
+        await desk.read_barrier()
+        assert (desk.state.items, formats()) == ({"bolt": 1}, [10, 10, 10])
         # The status names a received snapshot once the log has recorded it, which may be after the restore.
-        await until(lambda: (desk.status().snapshot_index > 0) == (way == "snapshot"), f"the job came by the {way}")
-        await until(lambda: caplog.text.count("now has format 7") == 3, "each node has logged its new format")
+        await until(lambda: (desk.status().snapshot_index > 0) == (way == "snapshot"), f"the write came by the {way}")
+        await until(lambda: caplog.text.count("now has format 10") == 3, "each node has logged its new format")
 
 
-@pytest.mark.asyncio
-async def test_r3_a_restored_directory_has_the_format_that_its_state_needs(tmp_path: pathlib.Path) -> None:
-    jobs = Queue[str]()
-    async with make_archive.node_with(tmp_path / "data", jobs=jobs) as node:
-        await jobs.put("a job")
-        assert await tool(node, "backup", str(tmp_path / "backup")) == 0
+@pytest.mark.parametrize(("name", "number"), [("sqlite-8-0.6.0", 8), ("keys-10", 10)])
+def test_r3_a_restored_directory_has_the_format_that_its_state_needs(
+    name: str, number: int, tmp_path: pathlib.Path
+) -> None:
+    unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path)
     assert _cli.main(["restore", str(tmp_path / "backup"), str(tmp_path / "restored")]) == 0
-    assert _core.inspect(str(tmp_path / "restored"))["format"] == 7
+    assert _core.inspect(str(tmp_path / "restored"))["format"] == number
 
 
 @pytest.mark.parametrize(("shops", "number"), [([], 1), (["north"], 2)])
@@ -220,8 +271,11 @@ async def test_r3_a_restored_directory_has_the_format_that_its_state_needs(tmp_p
 async def test_a_directory_keeps_the_oldest_format_that_can_hold_it(
     tmp_path: pathlib.Path, shops: list[str], number: int
 ) -> None:
-    """Older releases can then open it."""
-    await make_archive.fill(tmp_path, *shops)
+    """Older releases can then open it. Only a write opens the gate: snapshots, groups and locks do not."""
+    async with make_archive.node(tmp_path, make_archive.Stock()) as node, node.lock("stocktaking"):
+        for shop in shops:
+            await node.groups("shops", make_archive.Stock).open(shop)
+        await node.snapshot()
     assert _core.inspect(str(tmp_path))["format"] == number
 
 
@@ -295,9 +349,9 @@ async def test_a_directory_of_a_later_format_is_refused_with_the_reason(tmp_path
     data_dir, _ = unpacked(NEWEST, tmp_path)
     path = data_dir / "FORMAT"
     words, _, _ = path.read_text().rpartition(" ")
-    path.write_text(f"{words} 9\n")
+    path.write_text(f"{words} 11\n")
     before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
-    reason = "has format 9, and this aioraft reads formats up to 8: upgrade this node"
+    reason = "has format 11, and this aioraft reads formats up to 10: upgrade this node"
     with pytest.raises(aioraft.FatalError, match=reason):
         await make_archive.node(data_dir, make_archive.Stock()).start()
     with pytest.raises(aioraft.RaftError, match=reason):
@@ -422,8 +476,13 @@ async def test_a_stored_policy_of_voters_is_read(tmp_path: pathlib.Path) -> None
 
 @pytest.mark.asyncio
 async def test_a_group_that_is_placed_around_a_lost_node_needs_only_format_4(tmp_path: pathlib.Path) -> None:
-    await make_archive.place(tmp_path)
-    assert _core.inspect(str(tmp_path / "data"))["format"] == 4
+    async with Cluster(3, make_archive.Stock, data_dir=tmp_path) as cluster:
+        await cluster.wait_agreement()
+        await cluster.crash(1)
+        shops, _ = (node.groups("shops", make_archive.Stock, replicas=2) for node in cluster.nodes[1:])
+        await until(lambda: all(it.status().voters_connected == 2 for it in cluster.nodes[1:]), "node 1 is missed")
+        await shops.open("north")
+        assert _core.inspect(str(sorted(tmp_path.iterdir())[1]))["format"] == 4
 
 
 def format_of(backup: pathlib.Path) -> int:
