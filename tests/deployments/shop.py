@@ -52,15 +52,23 @@ class Shop:
         return f"http://{self.addresses[name]}:{guide.HTTP_PORT}"
 
     async def bootstrap(self, build: Build, setup: Setup = PRODUCTION, *, previous_release_on: str = "") -> None:
-        """Start a new cluster. `previous_release_on` names a machine that runs the build on the previous release."""
+        """Start a new cluster. `previous_release_on` names a machine that runs the build on the previous release.
+
+        That machine could not join a cluster that this release has written to, so the others are upgraded instead.
+        """
         self._setup = setup
         if setup.certificate_commands:
             await self._install_certificates(setup.certificate_commands)
         for name, service in self.services.items():
             service.configure(setup.variables_at_bootstrap(name, self.addresses))
-            await service.start(build.on_previous_release() if name == previous_release_on else build)
+            await service.start(build.on_previous_release() if previous_release_on else build)
         await self.check_health()
         for name, service in self.services.items():
+            if previous_release_on and name != previous_release_on:
+                await service.stop()
+                await self._until_unready(name)
+                await self.start(name, build)
+                await self.check_health()
             service.configure(setup.variables_after_bootstrap(name))
 
     async def _install_certificates(self, commands: str) -> None:
@@ -105,8 +113,11 @@ class Shop:
         await self._until_others_take_over(name)
 
     async def _until_others_take_over(self, name: str) -> None:
-        await until(lambda: not self.backends[name].is_ready, f"the probe of {name} fails")
+        await self._until_unready(name)
         await self._traffic.until_progress()
+
+    async def _until_unready(self, name: str) -> None:
+        await until(lambda: not self.backends[name].is_ready, f"the probe of {name} fails")
 
     async def start(self, name: str, build: Build) -> None:
         await self.services[name].start(build)

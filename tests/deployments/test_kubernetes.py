@@ -27,17 +27,15 @@ async def update(pod, traffic, package=THIS_RELEASE):
     await pod.backend.until_ready()
 
 
-async def test_an_update_from_the_previous_release_can_be_aborted_completed_and_rolled_back(network, balancer, traffic):
+async def test_an_update_from_the_previous_release_can_be_rolled_back_until_its_last_pod(network, balancer, traffic):
     kv = StatefulSet(network, balancer, 3)
     await kv.scale(3, PREVIOUS_RELEASE)
     await kv.until_ready()
     async with traffic.writing(["keys"]):
-        await update(kv.pods[-1], traffic)
-        await traffic.until_served_by(kv.pods[-1].backend)
-        await update(kv.pods[-1], traffic, PREVIOUS_RELEASE)
-        for package in (THIS_RELEASE, PREVIOUS_RELEASE):
-            for pod in reversed(kv.pods):
+        for package, pods in (THIS_RELEASE, kv.pods[1:]), (PREVIOUS_RELEASE, kv.pods[1:]), (THIS_RELEASE, kv.pods):
+            for pod in reversed(pods):
                 await update(pod, traffic, package)
+                await traffic.until_served_by(pod.backend)
     assert balancer.dropped == []
     await traffic.check_nothing_is_lost(["keys"], [pod.backend for pod in kv.pods])
 

@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(900)]
 
 SLOW_FSYNC_MS = 150
 LACKS_MACHINE = "lacks that node's state machine"
+NEWER_FORMAT = "has format 10, and this aioraft reads formats up to 8"
 
 
 async def abort_and_then_complete(shop, traffic, old, new):
@@ -30,8 +31,6 @@ async def abort_and_then_complete(shop, traffic, old, new):
     [
         pytest.param(builds.LOCKS, builds.UNUSED_STATE_MACHINE, id="locks-to-unused-state-machine"),
         pytest.param(builds.DATABASE, builds.NEW_MIGRATION, id="new-migration"),
-        pytest.param(builds.OBJECTS.on_previous_release(), builds.OBJECTS, id="previous-release-with-objects"),
-        pytest.param(builds.DATABASE.on_previous_release(), builds.DATABASE, id="previous-release-with-database"),
     ],
 )
 async def test_a_compatible_build_can_be_aborted_completed_and_rolled_back(shop, traffic, old, new):
@@ -65,6 +64,24 @@ async def test_a_build_with_new_commands_can_be_aborted_until_it_is_complete(sho
             await shop.deploy_refused("node-1", old, reason)
             await shop.deploy("node-1", new)
             await shop.check_health()
+    await shop.check_nothing_is_lost(new.stores)
+
+
+@pytest.mark.parametrize("new", [builds.OBJECTS, builds.DATABASE], ids=["objects", "database"])
+async def test_an_upgrade_from_the_previous_release_can_be_rolled_back_until_it_is_complete(shop, traffic, new):
+    old = new.on_previous_release()
+    await shop.bootstrap(old)
+    async with traffic.writing(old.stores):
+        for build in (new, old):
+            for name in ("node-1", "node-2"):
+                await shop.deploy(name, build)
+                await traffic.until_served_by(shop.backends[name])
+            await shop.check_health()
+        await shop.roll_out(new)
+        await traffic.until_progress()
+        await shop.deploy_refused("node-1", old, NEWER_FORMAT)
+        await shop.deploy("node-1", new)
+        await shop.check_health()
     await shop.check_nothing_is_lost(new.stores)
 
 

@@ -7,10 +7,16 @@ import sys
 from asyncio.subprocess import PIPE
 
 from tests.support.processes import DEADLINE_S
-from tests.upgrade.releases import THIS, environment_of
+from tests.upgrade.releases import FORMER, THIS, environment_of
 
 PROGRAM = pathlib.Path(__file__).with_name("scripted_process.py")
 NODES = 1, 2, 3
+ALL_BUT_LAST = 1, 2
+"""The nodes that can be upgraded and rolled back. The first write after node 3 is upgraded too opens the gate."""
+ROLLOUTS = (THIS, ALL_BUT_LAST), (FORMER, ALL_BUT_LAST), (THIS, NODES)
+"""An upgrade that is rolled back as late as possible, and then a complete one: each step's release, and its nodes."""
+NEWER_FORMAT = "has format 10, and this aioraft reads formats up to 8: upgrade this node"
+"""How the previous release refuses a directory whose gate is open."""
 
 
 class Scripted:
@@ -21,6 +27,22 @@ class Scripted:
 
     async def start(self, names, release, build="first"):
         await self.launch(names, release, build)
+        await self._until_serving(names, build)
+
+    async def start_mixed(self, build="first"):
+        """Start a new cluster in which only the last node runs the previous release."""
+        await self.launch(NODES[-1:], FORMER, build)
+        await self.launch(ALL_BUT_LAST, THIS, build)
+        await self._until_serving(NODES, build)
+
+    async def start_refused(self, name, release, build="first"):
+        """Start a process that must fail, and return its exception."""
+        await self.launch([name], release, build)
+        assert await asyncio.wait_for(self.running[name].wait(), DEADLINE_S) == 1
+        await self.running.pop(name).communicate()
+        return self.log_of(name).read_text().rpartition("Traceback")[2]
+
+    async def _until_serving(self, names, build):
         for name in names:
             await self(name, "await calls.ready()" if build.startswith("database") else "await hits.add(0)")
 
@@ -40,9 +62,17 @@ class Scripted:
     def log_of(self, name):
         return self.folder / f"{name}.log"
 
-    async def roll(self, release, build="first"):
-        for number in NODES:
+    def formats(self):
+        return {int((self.folder / str(number) / "FORMAT").read_text().split()[-1]) for number in NODES}
+
+    async def roll(self, release, build="first", nodes=NODES):
+        for number in nodes:
             await self.start([number], release, build)
+
+    async def make_leader(self, number, log="calls"):
+        """`log` is an expression for the node, or for one of its groups."""
+        if (leader := await self(number, f"(await {log}.wait_for_leader()).leader")) != number:
+            await self(leader, f"await {log}.transfer_leader({number})")
 
     async def stop(self, name):
         self.running[name].stdin.close()

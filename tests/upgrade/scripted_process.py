@@ -29,6 +29,7 @@ FIELDS = {
     "first seed": {"count": (int, ...)},
     "retaining": {"count": (int, ...)},
     "state machine": {"count": (int, ...)},
+    "state machine with results": {"count": (int, ...)},
     "second version": {"count": (int, ...)},
     "database": {"count": (int, ...)},
     "database absent": {"count": (int, ...)},
@@ -84,6 +85,7 @@ objects = {
     "hits": Counter(),
     "tags": Set[str](),
 }
+group_kinds = {}
 if BUILD in ("query", "more regions"):
     objects |= {"jobs": Jobs(), "sales": Sales(), "regions": Map[Region, Order]()}
 if BUILD.startswith("list"):
@@ -107,6 +109,12 @@ class Sum(aioraft.StateMachine[int]):
         return self.total
 
 
+class Till(Sum, keeps_results=True):
+    pass
+
+
+if BUILD == "state machine with results":
+    Sum = Till
 if BUILD == "second version":
 
     class Sum(Sum, version=2):
@@ -239,6 +247,34 @@ async def keep_results(calls, key):
     await asyncio.wait([consumer])
 
 
+async def add_paid(transaction, amount) -> int:
+    return await transaction.on(objects["keys"]).increment("paid", amount)
+
+
+async def pay(calls, kind, amount, **options):
+    """Add to the total of this kind of write. Return the new total, or the name of the error."""
+    try:
+        match kind:
+            case "propose":
+                return await calls.propose(b"%d" % amount, **options)
+            case "group":
+                return await (await till_of(calls)).propose(b"%d" % amount, **options)
+            case "using":
+                return await aioraft.using(objects["hits"], **options).add(amount)
+            case "transact":
+                return await calls.transact(add_paid, amount, **options)
+            case "sql":
+                db = aioraft.sqlite.connect(calls, migrations={"paid": "CREATE TABLE paid AS SELECT 0 AS total"})
+                result = await db.execute("UPDATE paid SET total = total + ? RETURNING total", [amount], **options)
+                return result.rows[0]["total"]
+    except aioraft.RaftError as error:
+        return type(error).__name__
+
+
+async def till_of(calls):
+    return await group_kinds["tills"].open("a")
+
+
 async def fail_once_each(count):
     """Consume this many jobs, and return their ids."""
 
@@ -298,10 +334,13 @@ async def main(addresses, number=None, data_dir=None, address=None):
             objects=objects,
         )
     async with calls:
-        groups = {"shops": calls.groups("shops", Dict[Order]), "desks": calls.groups("desks", Queue[Order])}
+        group_kinds["shops"] = calls.groups("shops", Dict[Order])
+        group_kinds["desks"] = calls.groups("desks", Queue[Order])
         if BUILD.startswith("shards"):
-            groups["carts"] = calls.groups("carts", Dict[Order], replicas=1)
-        names = {**globals(), **objects, **groups, "calls": calls}
+            group_kinds["carts"] = calls.groups("carts", Dict[Order], replicas=1)
+        if BUILD == "state machine with results":
+            group_kinds["tills"] = calls.groups("tills", Till)
+        names = {**globals(), **objects, **group_kinds, "calls": calls}
         while line := await asyncio.to_thread(sys.stdin.readline):
             result = eval(compile(line, "<test>", "eval", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
             print(json.dumps(await result if inspect.iscoroutine(result) else result, default=repr), flush=True)

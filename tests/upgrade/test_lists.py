@@ -12,7 +12,7 @@ BUILD = "list under from_env"
 
 @pytest.mark.parametrize(("founder", "other"), [(FORMER, THIS), (THIS, FORMER)])
 async def test_a_pop_works_whichever_release_has_begun_the_mends(run, founder, other):
-    await run.start(NODES, founder, BUILD)
+    await (run.start_mixed(BUILD) if founder == THIS else run.start(NODES, FORMER, BUILD))
     await run(1, "await steps.extend([Order(count=it) for it in range(9)]), await steps.pop(0)")
     for node in NODES:
         await run.start([node], other, BUILD)

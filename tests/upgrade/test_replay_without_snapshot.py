@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 from tests.upgrade.releases import FORMER, THIS, environment_of
+from tests.upgrade.scripted import NEWER_FORMAT
 
 PROGRAM = """
 import asyncio, contextlib, sys
@@ -19,16 +20,26 @@ class Bank(aioraft.StateMachine, raises=ValueError):
         return self.total
 
 async def main():
-    async with aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=sys.argv[1], state_machine=Bank()) as node:
-        with contextlib.suppress(aioraft.ApplyError):
-            await node.propose(b"5000")
-        print(await node.propose(b"1"))
+    bank = Bank()
+    async with aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=sys.argv[1], state_machine=bank) as node:
+        if sys.argv[2] == "write":
+            with contextlib.suppress(aioraft.ApplyError):
+                await node.propose(b"5000")
+            await node.propose(b"1")
+        await node.read_barrier()
+        print(bank.total)
 
 asyncio.run(main())
 """
 
 
-def test_neither_an_upgrade_nor_a_rollback_is_refused(tmp_path):
-    command = sys.executable, "-c", PROGRAM, tmp_path
-    releases = FORMER, THIS, FORMER, THIS, THIS
-    assert [int(subprocess.check_output(command, env=environment_of(it))) for it in releases] == [1, 2, 3, 4, 5]
+def test_a_single_node_can_be_upgraded_and_rolled_back_until_its_first_write(tmp_path):
+    def run(release, action):
+        command = sys.executable, "-c", PROGRAM, tmp_path, action
+        return subprocess.run(command, env=environment_of(release), capture_output=True, text=True, check=False)
+
+    steps = (FORMER, "write", 1), (THIS, "read", 1), (FORMER, "write", 2), (THIS, "write", 3), (THIS, "write", 4)
+    for release, action, total in steps:
+        done = run(release, action)
+        assert (done.returncode, done.stdout.strip()) == (0, str(total)), done.stderr
+    assert NEWER_FORMAT in run(FORMER, "read").stderr

@@ -12,13 +12,12 @@ import sys
 import pytest
 
 import aioraft
-from aioraft import _core
 from aioraft._binding._cluster._endpoint_file import EndpointFile
 from aioraft.objects import Dict, Queue
 from tests.support.processes import DEADLINE_S, reserved_addresses
 from tests.support.waiting import until
 from tests.upgrade.releases import FORMER, THIS, environment_of
-from tests.upgrade.scripted import NODES
+from tests.upgrade.scripted import NODES, ROLLOUTS
 from tests.upgrade.upgraded_worker import SHOP, order_of
 
 pytestmark = pytest.mark.asyncio
@@ -89,7 +88,7 @@ class Processes:
             await until(have_progressed, "each process has succeeded with each kind of call")
 
     def formats(self):
-        return {_core.inspect(str(self.folder / str(number)))["format"] for number in self.members}
+        return {int((self.folder / str(number) / "FORMAT").read_text().split()[-1]) for number in self.members}
 
 
 class Workers(Processes):
@@ -182,13 +181,14 @@ async def test_objects_have_the_same_results_and_digests_and_read_each_others_sn
 @pytest.mark.parametrize("kills", [False, True], ids=["closed", "killed"])
 async def test_a_program_is_upgraded_and_goes_back_under_load(tmp_path, kills):
     async with former_cluster(tmp_path) as processes:
-        for release in (THIS, FORMER):
-            for number in processes.members:
+        for release, numbers in ROLLOUTS:
+            assert max(processes.formats()) <= 7  # only a version upgrade needs format 8
+            for number in numbers:
                 await processes.restart(number, release, kills=kills)
         await check_ledger(processes)
         for name in ("former client", "new client", *processes.members):  # without nodes, a client closes slowly
             await processes.stop(name)
-        assert max(processes.formats()) <= 7  # only a version upgrade needs format 8
+        assert processes.formats() == {10}
 
 
 async def check_orders(workers):
@@ -211,8 +211,12 @@ async def check_orders(workers):
 
 async def test_an_application_under_from_env_is_upgraded_and_goes_back_under_load(tmp_path):
     async with former_cluster(tmp_path, Workers) as workers:
-        names = 1, 2, "second worker", 3
-        for release, killed in (THIS, [1, 3]), (FORMER, [2, "second worker"]):
+        all_but_last = 1, 2, "second worker"
+        for release, names, killed in (
+            (THIS, all_but_last, [1]),
+            (FORMER, all_but_last, [2, "second worker"]),
+            (THIS, (*all_but_last, 3), [3]),
+        ):
             for name in names:
                 await workers.restart(name, release, kills=name in killed)
             await check_orders(workers)

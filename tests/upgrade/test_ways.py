@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.upgrade.releases import FORMER, THIS
-from tests.upgrade.scripted import NODES
+from tests.upgrade.scripted import NODES, ROLLOUTS
 
 pytestmark = pytest.mark.asyncio
 
@@ -18,8 +18,8 @@ async def test_callers_of_both_releases_use_them_through_an_upgrade_and_back(run
     await run.start(["new"], THIS, "query")
     await run(1, f"{WRITE}, await jobs.put(Order(count=1))")
     count = 1
-    for release in THIS, FORMER:
-        for node in NODES:
+    for release, nodes in ROLLOUTS:
+        for node in nodes:
             await run.start([node], release, "query")
             for caller in (*NODES, "old", "new"):
                 await run(caller, WRITE)
