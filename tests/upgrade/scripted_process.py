@@ -231,9 +231,10 @@ async def weigh(transaction, amount) -> float:
 
 
 async def kept_results(calls, key, amount=0):
+    """A retry has another `amount`, which shows that it has not run. Its fingerprint makes it the same request."""
     return [
-        (await calls.transact(restock, amount, key=key)).amount,
-        await calls.transact(weigh, amount, key=f"weigh {key}"),
+        (await calls.transact(restock, amount, key=key, fingerprint="body")).amount,
+        await calls.transact(weigh, amount, key=f"weigh {key}", fingerprint="body"),
         (await objects["jobs"].result(key, list[Stock]))[0].amount,
         await objects["jobs"].result(key),
     ]
