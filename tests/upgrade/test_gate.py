@@ -162,6 +162,16 @@ async def test_the_status_names_a_member_that_keeps_the_gate_shut_even_while_it_
     assert "format 10" in (run.folder / "1/FORMAT").read_text()
 
 
+async def test_once_the_gate_is_open_an_old_client_reads_all_commits_and_an_old_command_refuses_the_log(run):
+    await run.start(NODES, THIS, MACHINE)
+    await run.start(["old"], FORMER, MACHINE)
+    await run(1, "await calls.propose(b'5', key='ann')")
+    assert await run("old", "(await anext(calls.commits(after=0))).data.decode()") == "5"
+    assert "upgrade this command" in await run.tool("log", release=FORMER, status=5)
+    assert "needs format 10" in await run.tool("backup", str(run.folder / "backup"), release=FORMER, status=5)
+    assert "proposal" in await run.tool("log")
+
+
 async def test_once_the_gate_is_open_a_joining_node_is_refused_until_it_is_upgraded(run):
     await run.start(NODES, THIS)
     await run.launch([JOINER], FORMER)

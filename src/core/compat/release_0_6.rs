@@ -2,9 +2,10 @@
 //!
 //! Delete this module, and its callers' calls, when [`Release::OLDEST_PEER`] is raised.
 
+use crate::messages::admin::{Answer, Problem, ProblemKind, Response};
 use crate::messages::client::{ClientRequest, ReadFailure, Reply};
 use crate::messages::release::{Capabilities, Capability, Release};
-use crate::state::command::REQUEST_DIGEST_LEN;
+use crate::state::command::{self, REQUEST_DIGEST_LEN};
 
 /// The release of a sender whose Hello ends before that field. It has no capabilities.
 pub(crate) const RELEASE: Release = Release(0, 6, 0);
@@ -36,11 +37,27 @@ pub fn reply_for(client: Capabilities, reply: Reply<'_>) -> Reply<'_> {
 pub(crate) fn request_for(host: Capabilities, request: ClientRequest<'_>) -> ClientRequest<'_> {
     if let ClientRequest::Propose { number, kind, payload } = request
         && let Some(kind) = kind.without_request_digest()
-        && !host.has(Capability::RequestDigests)
+        && !host.has(Capability::Stamps)
     {
         return ClientRequest::Propose { number, kind, payload: payload.get(REQUEST_DIGEST_LEN..).unwrap_or_default() };
     }
     request
+}
+
+/// Returns the refusal that a tool with these capabilities gets in place of `response`, if it has entries that the tool
+/// cannot read. `aioraft log` of 0.6.0 would leave them out without a word.
+pub fn refusal_for(tool: Capabilities, response: &Response) -> Option<Response> {
+    let Some(Answer::LogPage(page)) = &response.answer else { return None };
+    let is_stamped = |data: &[u8]| command::decode(data).is_ok() && command::level_of(data) > 0;
+    if tool.has(Capability::Stamps) || !page.entries.iter().any(|entry| is_stamped(&entry.data)) {
+        return None;
+    }
+    let reason =
+        format!("the log has entries that only aioraft {} or later can read: upgrade this command", Release::OWN);
+    Some(Response {
+        number: response.number,
+        answer: Some(Answer::Problem(Problem::new(ProblemKind::Refused, reason))),
+    })
 }
 
 /// Whether a [`Reply::NoGroup`] from a host with these capabilities stands for [`ReadFailure::NoReplica`], although it

@@ -48,19 +48,19 @@ pub enum Capability {
     NoReplicaCode,
     /// It sends and reads the `lineage` of [`Reply::Open`](super::client::Reply::Open).
     SessionLineage,
-    /// As a host, it reads a client's [`CommandKind::Request`](crate::state::command::CommandKind::Request).
-    RequestDigests,
+    /// It reads the commands of [level 10](crate::state::feature_level::STAMPS): stamps, and the digests of requests.
+    Stamps,
 }
 
 impl Capability {
-    const ALL: [Self; 3] = [Self::NoReplicaCode, Self::SessionLineage, Self::RequestDigests];
+    const ALL: [Self; 3] = [Self::NoReplicaCode, Self::SessionLineage, Self::Stamps];
 
     /// The name on the wire. It never changes, and has no spaces.
     fn name(self) -> &'static str {
         match self {
             Self::NoReplicaCode => "no-replica-code",
             Self::SessionLineage => "session-lineage",
-            Self::RequestDigests => "request-digests",
+            Self::Stamps => "stamps",
         }
     }
 }

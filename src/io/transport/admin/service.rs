@@ -13,12 +13,13 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::app_channel::measures::Limit;
-use crate::messages::NetworkEvent;
+use crate::compat::release_0_6;
 use crate::messages::admin::{
     AdminOperation, Answer, Problem, ProblemKind, REQUEST_BYTES_MAX, Response, decode_request, encode_response,
 };
 use crate::messages::handshake::{Refusal, RefusalCode, Role};
 use crate::messages::wire::{FrameKind, WireError};
+use crate::messages::{Capabilities, NetworkEvent};
 use crate::transport::common::sockets::configure_for_files;
 use crate::transport::framing::frames::{FrameError, read_frame};
 use crate::transport::handshake::io::{Handshake, linger, send_refusal};
@@ -47,6 +48,7 @@ struct Tool {
     version: u8,
     /// The role from its handshake, which limits its requests.
     role: Role,
+    capabilities: Capabilities,
     /// Set for a joining node whose release is too old.
     release_refusal: Option<Refusal>,
     /// The number of requests that were read and whose answers are not written yet.
@@ -122,6 +124,7 @@ pub(in crate::transport) fn admit(
         number,
         version: handshake.version,
         role: handshake.hello.role,
+        capabilities: handshake.hello.capabilities,
         release_refusal,
         in_flight: Cell::new(0),
         has_sent_request: Cell::new(false),
@@ -156,7 +159,8 @@ impl Tools {
     pub fn answer(&self, connection: u64, response: &Response) {
         let connected = self.connected.borrow();
         let Some(entry) = connected.iter().find(|entry| entry.tool.number == connection) else { return };
-        let frame = encode_response(response).or_else(|error| {
+        let refusal = release_0_6::refusal_for(entry.tool.capabilities, response);
+        let frame = encode_response(refusal.as_ref().unwrap_or(response)).or_else(|error| {
             let problem = Problem::new(ProblemKind::Unknown, format!("the answer cannot be sent: {error}"));
             encode_response(&Response { number: response.number, answer: Some(Answer::Problem(problem)) })
         });
