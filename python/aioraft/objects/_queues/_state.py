@@ -309,7 +309,7 @@ class QueueState(Collection[V]):
         if 0 < self._maxsize < (count := commands.count("put") + commands.count("submit")):
             raise OverflowError(f"the queue is full at {self._maxsize} items, so {count} never fit: add fewer at once")
 
-    def _check_retry(self, id: str, item: V) -> None:
+    def _aioraft_check_retry(self, id: str, item: V) -> None:
         """Raise if a `submit` with the ID of a cancelled job has another item, which would never run."""
         record = self._job_records[number := self._job_numbers[id]]
         values = self._items._encoded
@@ -492,9 +492,9 @@ class QueueState(Collection[V]):
         state = self._state_of_job(number, record := self._record_of_job(number))
         if state in ("waiting", "delayed"):
             self._withdraw_job(number, record)
-            self._retire_job(number, self._as_cancelled(number, record, 0))
+            self._retire_job(number, self.__as_cancelled(number, record, 0))
         elif state == "running" and (lease := self._lease_of_job(number)) is not None:
-            self._keep_job_record(number, self._as_cancelled(number, record, 1))
+            self._keep_job_record(number, self.__as_cancelled(number, record, 1))
             self._jobs_cancelled[lease] = None
             self._note_job_change(number, record)
             self._leases[lease] = number  # a transaction that has called `done` for it must run again
@@ -502,8 +502,8 @@ class QueueState(Collection[V]):
             return False
         return True
 
-    def _as_cancelled(self, number: int, record: JobRecord, running: int) -> JobRecord:
-        """Return the record of a job that is cancelled now. A digest outlasts its item, for `_check_retry`."""
+    def __as_cancelled(self, number: int, record: JobRecord, running: int) -> JobRecord:
+        """Return the record of a job that is cancelled now. A digest outlasts its item, for `_aioraft_check_retry`."""
         values = self._items._encoded
         digest = None
         if record.id and values is not None and self.entry._level >= RELEASE_LEVEL:

@@ -170,7 +170,7 @@ fn a_newer_format_is_refused() {
     drop(open_small(dir.path()));
     fs::write(dir.path().join("FORMAT"), "aioraft data directory, format 99\n").unwrap();
     let error = open_error(dir.path());
-    assert!(matches!(error, StorageError::NewerFormat { found: 99, supported: 8, .. }), "{error}");
+    assert!(matches!(error, StorageError::NewerFormat { found: 99, supported: 10, .. }), "{error}");
     for other in [&b"something else"[..], b"aioraft\xa0data directory, format 1", b""] {
         fs::write(dir.path().join("FORMAT"), other).unwrap();
         let error = open_error(dir.path());
