@@ -32,6 +32,8 @@ pub mod _core {
     #[pymodule_export]
     use crate::bridge::convert::settings::check_tls;
     #[pymodule_export]
+    use crate::bridge::key_outcomes::data_digest::DataDigest;
+    #[pymodule_export]
     use crate::bridge::key_outcomes::recorder::OutcomeRecorder;
     #[pymodule_export]
     use crate::bridge::key_outcomes::request_digest::hash_request;

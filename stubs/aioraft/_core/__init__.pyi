@@ -9,7 +9,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "BackupReader", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "OutcomeRecorder", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "check_tls", "cluster_of_backup", "copy_result", "copy_result_in_batch", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "hash_request", "import_errors", "inherited_files", "inspect", "is_sigterm_deferred", "leak", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_kernel_file", "record_outcomes", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "BackupReader", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "DataDigest", "DriverHandle", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "OutcomeRecorder", "ProposalOptions", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "check_tls", "cluster_of_backup", "copy_result", "copy_result_in_batch", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "hash_request", "import_errors", "inherited_files", "inspect", "is_sigterm_deferred", "leak", "lease_check_interval", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_kernel_file", "record_outcomes", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -367,6 +367,26 @@ class Claims:
     def wait_lost(self, /, claim: "int") -> Future[None]:
         """
         Wait until `claim` has expired or was released. The future then fails with `LockLostError`; it never resolves.
+        """
+
+@final
+class DataDigest:
+    """
+    Collects values, and returns their digest. Private: see `aioraft.objects._codec._data_digests.new_digest`.
+    """
+    def __new__(cls, form_of: "object", salt: "str", names_classes: "bool", /) -> DataDigest: ...
+    def add(self, name: "str", value: "object", /, *, is_optional: "bool" = False) -> None:
+        """
+        Add a value under a name of its own. The order of the calls counts too.
+        """
+    def finish(self, /) -> bytes:
+        """
+        Return the digest of the values that were added.
+        """
+    @property
+    def is_mutable(self, /) -> bool:
+        """
+        Whether a container or a record was added, so that the same values may have another digest later.
         """
 
 @final

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from .._codec._data_digests import DataDigest
+from .._codec._data_digests import new_digest
 from .._evolution._convert._schema_history import SchemaHistory
 from .._evolution._convert._schema_prefix import split_prefix
 from .._evolution._convert._translation import Misfit, Mode
@@ -33,6 +33,6 @@ def _digest_in(history: SchemaHistory, revision: int, stored: Any) -> bytes | No
         item = history.translation(writers, revision, Mode.CANONICAL).builtin(data)
     except Misfit:
         return None
-    digest = DataDigest()
+    digest = new_digest()
     digest.add("", item)
     return revision.to_bytes(_REVISION_BYTES) + digest.finish()

@@ -17,8 +17,9 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, cast
 
 from ..._binding._codec._schemas import schema_of
+from ..._core import DataDigest
 from .._classes._signature import Exactly, Signature
-from .._codec._data_digests import DataDigest
+from .._codec._data_digests import new_digest
 
 _ACCUMULATING_METHODS: Final = frozenset({"add", "append", "appendleft", "extend"})
 
@@ -26,7 +27,7 @@ _ACCUMULATING_METHODS: Final = frozenset({"add", "append", "appendleft", "extend
 def data_of_command(key: str, signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
     """Return the digest of a command's arguments. Raises TypeError if the command does not take them."""
     names_classes, parameters = _plan_of_command(signature)
-    digest = DataDigest(key, names_classes=names_classes)
+    digest = new_digest(key, names_classes=names_classes)
     for (path, is_optional), value in zip(parameters, signature.bind(args, kwargs), strict=True):
         # The token of an `Exactly` stands for the stored value, which the first call may have replaced.
         digest.add(path, value.expected if type(value) is Exactly else value, is_optional=is_optional)
@@ -48,7 +49,7 @@ def _plan_of_command(signature: Signature) -> tuple[bool, list[tuple[str, bool]]
 
 def data_of_transaction(key: str, function: Any, args: tuple[Any, ...], called: bytes) -> DataDigest:
     """Return the digest of a transaction's data. `called` stands for what a lambda calls, or is empty."""
-    digest = DataDigest(key)
+    digest = new_digest(key)
     _add_call(digest, "", function, (None, *args), set())  # None takes the place of the `Transaction`
     if called:
         digest.add("calls", called, is_optional=True)

@@ -14,8 +14,10 @@
 //! | `journal` | a copy of the store on disk, for a state machine that replays nothing at a restart |
 //! | `copies` | the newest results with their own classes |
 //! | `request_digest` | tells a retry from another request with the same key |
+//! | `data_digest` | does that for the Python arguments of a transaction, or of an object's command |
 
 mod copies;
+pub mod data_digest;
 mod journal;
 pub mod recorder;
 pub mod request_digest;

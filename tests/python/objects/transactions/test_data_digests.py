@@ -20,7 +20,7 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft.objects._codec._data_digests import DIGEST_BYTES_MAX, DataDigest, is_same_data
+from aioraft.objects._codec._data_digests import DIGEST_BYTES_MAX, is_same_data, new_digest
 from aioraft.objects._transactions._request_data import data_of_transaction
 
 pytestmark = pytest.mark.unit
@@ -31,7 +31,7 @@ Size = enum.StrEnum("Size", "S L")
 
 
 def digest(value):
-    found = DataDigest()
+    found = new_digest()
     found.add("", value)
     return found.finish()
 
@@ -262,7 +262,7 @@ print(data_of_transaction("key", function, (), b"").finish().hex())
 def test_a_digest_is_the_same_in_every_process_and_release(seed):
     environment = os.environ | {"PYTHONHASHSEED": seed}
     printed = subprocess.check_output([sys.executable, "-c", PROGRAM], env=environment, text=True)
-    assert printed.strip() == "c861f1df96f68efc62328552786c722f959a"
+    assert printed.strip() == "3a8de88c89b1d4149177c6cff26259e1a59e"
 
 
 # The data of a transaction
