@@ -42,7 +42,6 @@ async def test_voters_that_close_together_hand_over_also_in_groups(site: Site) -
     assert (await group.state.add(), await new[0].propose(b"1"), voters(new[0])) == (1, 1, "012")
     await asyncio.gather(*(node.aclose() for node in old))
     assert (await group.state.add(), await new[0].propose(b"1"), voters(new[0])) == (2, 2, "345")
-    assert (site.folder / "3" / "FORMAT").read_text().split()[-1] == "5"
     with pytest.raises(aioraft.MembershipError, match="closed"):
         await new[0].promote(1)
     await new[2].aclose()

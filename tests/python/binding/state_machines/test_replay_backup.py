@@ -78,7 +78,11 @@ async def test_it_gives_the_results_that_the_callers_got_across_faults_and_an_up
             for number in range(15):
                 data = command(rng, version)
                 with contextlib.suppress(aioraft.AppliedWithoutResultError):  # a repeat is in the log, without effect
-                    got.append(await outcome_of(caller.propose(data, key=f"{version} {crashed} {number % 12}")))
+                    got.append(
+                        await outcome_of(
+                            caller.propose(data, key=f"{version} {crashed} {number % 12}", fingerprint="same")
+                        )
+                    )
             await (await cluster.restart(crashed)).ready()
 
     async with Deployment(3, old, tmp_path, config=RETAINING) as cluster:

@@ -37,7 +37,7 @@ async def data_dir(tmp_path: pathlib.Path, no_timed_checkpoints: None) -> pathli
 @pytest.mark.asyncio
 async def test_inspect_reports_the_contents_of_a_directory(data_dir: pathlib.Path) -> None:
     report = looked(data_dir)
-    assert (report["data_dir"], report["format"], report["locked"], report["damage"]) == (str(data_dir), 1, False, [])
+    assert (report["data_dir"], report["format"], report["locked"], report["damage"]) == (str(data_dir), 10, False, [])
     node, log, hard_state = report["node"], report["log"], report["hard_state"]
     assert (node["id"], node["cluster"], node["boot"], node["stage"]) == (1, "archive", 2, "formed")
     assert re.fullmatch("[0-9a-f]{32}", node["identity"])
@@ -69,7 +69,7 @@ async def test_inspect_reports_the_contents_of_a_directory(data_dir: pathlib.Pat
     said = command("inspect", str(data_dir))
     assert (said.returncode, said.stderr) == (0, "")
     for line in (
-        rf"directory +{re.escape(str(data_dir))}: format 1\n",
+        rf"directory +{re.escape(str(data_dir))}: format 10\n",
         r"damage +none was found\n",
         r"node +1 of cluster 'archive', formed, start 2\n",
         rf"identity +{node['identity']}\n",

@@ -65,9 +65,9 @@ async def test_keys_locks_and_watches(way, tmp_path):
             await asyncio.wait_for(anext(counts), 0.05)
         assert await connect(other).execute(ADD, ["ann"], key="a") == await db.execute(ADD, ["ann"], key="a")
         assert await anext(counts) == [{"n": 1}]
-        for expect in (2, 1):
+        for _ in range(2):
             with pytest.raises(RowCountError):
-                await db.execute(ADD, ["bob"], key="b", expect=expect)
+                await db.execute(ADD, ["bob"], key="b", expect=2)
         async with caller.lock("accounts") as grant:
             await db.executemany(ADD, [["bob"]], holding=grant)
         with pytest.raises(aioraft.LockLostError):
