@@ -1641,7 +1641,7 @@ def read_kernel_file(path: "str") -> str | None:
     loop would wait for a busy thread at each of the system calls. Private.
     """
 
-def record_outcomes(recorder: "OutcomeRecorder", entries: Iterable[bytes | bytearray | memoryview], outcomes: Iterable[bytes | bytearray | memoryview], /) -> None:
+def record_outcomes(recorder: "OutcomeRecorder", entries: "object", outcomes: "object", /) -> None:
     """
     Record the results or exceptions of the first `entries` of a batch, and write them to the journal. A state machine
     that calls this before it commits them loses no outcome if its process is killed. Any thread may call it. Private.

@@ -134,9 +134,8 @@ class Route(abc.ABC):
 
     # What differs between a replica and a session
 
-    @property
-    def decode_declared_result(self) -> Callable[[bytes], object] | None:
-        """Decodes a stored result to the type that the state machine declares, if calls here return such classes."""
+    def declared_result_decoder(self) -> Callable[[bytes], object] | None:
+        """Return the decoder for the result type that the state machine declares, if calls here return its classes."""
         return None
 
     @abc.abstractmethod

@@ -49,11 +49,12 @@ def open_recorder(machine: StateMachine[Any] | None, data_dir: str | None, durab
         ) from error
 
 
-def declared_result_decoder(machine: StateMachine[Any]) -> Callable[[bytes], object] | None:
+@functools.lru_cache(64)
+def result_decoder_of(kind: type[StateMachine[Any]]) -> Callable[[bytes], object] | None:
     """Return the decoder for the type that `apply` or the base class declares for results; None without such a type."""
     with contextlib.suppress(Exception):  # the annotation cannot be resolved, or its type cannot be decoded
-        hint = hints_of(machine.apply, "apply").get("return", R)
-        hint = parameters(type(machine)).get(hint, hint)
+        hint = hints_of(kind.apply, "apply").get("return", R)
+        hint = parameters(kind).get(hint, hint)
         if hint not in (R, Any, object):
             return decoder(hint)
     return None

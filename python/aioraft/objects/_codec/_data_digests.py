@@ -27,7 +27,7 @@ import inspect
 import sys
 import types
 from collections.abc import Callable, Iterable
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, cast
 
 from ..._binding._codec._lowering import encoder
 from ..._binding._codec._scalars import scalar_of
@@ -84,27 +84,40 @@ class _Form(NamedTuple):
     """For a record, the name of its class and its `_Field`s. Otherwise what converts a value to a builtin class."""
 
 
+def _copy_of_dict(value: dict[object, object]) -> dict[object, object]:
+    return dict(cast("Any", dict).items(value))
+
+
+def _dict_behind(proxy: object) -> dict[object, object]:
+    """Return the items of a `MappingProxyType`, unless it wraps a mapping that may be lazy."""
+    [mapping] = gc.get_referents(proxy)
+    return _copy_of_dict(mapping) if issubclass(type(mapping), dict) else {}
+
+
+def _all_values_by_key(multidict: Any) -> dict[object, object]:
+    return {key: multidict.getall(key) for key in multidict}
+
+
+def _items_as(base: Any) -> Callable[[object], list[object]]:
+    """Return a function that lists the items of a container, as its builtin `base` does."""
+    return lambda value: [*base.__iter__(value)]
+
+
 _CONTAINERS: Final = {
-    "builtins.dict": _Form("dict", lambda value: dict(dict.items(value))),
-    "builtins.frozenset": _Form("set", lambda value: [*frozenset.__iter__(value)]),
-    "builtins.list": _Form("sequence", list.copy),
-    "builtins.set": _Form("set", lambda value: [*set.__iter__(value)]),
-    "builtins.tuple": _Form("sequence", lambda value: [*tuple.__iter__(value)]),
-    "builtins.mappingproxy": _Form("dict", lambda value: _dict_behind(value)),
-    "collections.deque": _Form("sequence", lambda value: [*collections.deque.__iter__(value)]),
-    "multidict.MultiDict": _Form("dict", lambda value: {key: value.getall(key) for key in value}),
-    "multidict.MultiDictProxy": _Form("dict", lambda value: {key: value.getall(key) for key in value}),
+    "builtins.dict": _Form("dict", _copy_of_dict),
+    "builtins.frozenset": _Form("set", _items_as(frozenset)),
+    "builtins.list": _Form("sequence", _items_as(list)),
+    "builtins.set": _Form("set", _items_as(set)),
+    "builtins.tuple": _Form("sequence", _items_as(tuple)),
+    "builtins.mappingproxy": _Form("dict", _dict_behind),
+    "collections.deque": _Form("sequence", _items_as(collections.deque)),
+    "multidict.MultiDict": _Form("dict", _all_values_by_key),
+    "multidict.MultiDictProxy": _Form("dict", _all_values_by_key),
     "types.SimpleNamespace": _Form("dict", vars),
 }
 """The classes of containers. Their readers avoid the methods of subclasses, which may load or count.
 
 Other mappings and sequences are no data: a web request is a mapping too."""
-
-
-def _dict_behind(proxy: object) -> dict[Any, Any]:
-    """Return the items of a `MappingProxyType`, unless it wraps a mapping that may be lazy."""
-    [mapping] = gc.get_referents(proxy)
-    return dict(dict.items(mapping)) if issubclass(type(mapping), dict) else {}
 
 
 def _as_plain(convert: Callable[[Any], object], scalar: object) -> object:
@@ -137,9 +150,8 @@ def _moment(value: Any, days: int = 0) -> str:
 
 def _member(member: Any) -> object:
     """Return the value of an enum's member, as the codec stores it; or its name, if that is no scalar."""
-    value = member._value_
-    kind: type = type(value)
-    form = _form_of(kind)
+    value: object = member._value_
+    form = _form_of(cast("Any", type(value)))
     return form.reader(value) if form.kind == "scalar" else member._name_
 
 
@@ -204,12 +216,13 @@ class _Field(NamedTuple):
 
 def _fields_of(kind: Any) -> list[_Field]:
     """Return the fields of a record's class, sorted by name. Its annotations need not be resolved."""
-    fields = []
+    fields = list[_Field]()
+    is_tuple = issubclass(kind, tuple)
     for name, is_optional in sorted(_declared_fields(kind)):
-        descriptor = type(inspect.getattr_static(kind, name, None))
+        descriptor = cast("type[object]", type(inspect.getattr_static(cast("object", kind), name, None)))
         # An ORM's attribute would load its value when it is read.
         runs_code = hasattr(descriptor, "__get__") and descriptor is not types.MemberDescriptorType
-        fields.append(_Field(name, is_optional, _loaded if runs_code and not issubclass(kind, tuple) else getattr))
+        fields.append(_Field(name, is_optional, _loaded if runs_code and not is_tuple else getattr))
     return fields
 
 

@@ -110,7 +110,7 @@ def _add_arguments(
     if len(args) > len(names):
         digest.add(f"{prefix}*", args[len(names) :], is_optional=is_captured)
     if kwargs or function.__kwdefaults__:
-        keyword_defaults = function.__kwdefaults__ or {}
+        keyword_defaults: dict[str, object] = function.__kwdefaults__ or {}
         for name, value in sorted((keyword_defaults | kwargs).items()):
             digest.add(f"{prefix}{name}=", value, is_optional=is_captured or name in keyword_defaults)
 

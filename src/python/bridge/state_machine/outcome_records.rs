@@ -9,21 +9,24 @@ use super::entry::Entry;
 use super::{ApplyOutcome, PyStateMachine};
 use crate::app_channel::AppliedCommand;
 use crate::bridge::key_outcomes::recorder::{KeyedCall, OutcomeRecorder};
-use crate::hints::Items;
 use crate::interrupts;
 
 /// Record the results or exceptions of the first `entries` of a batch, and write them to the journal. A state machine
 /// that calls this before it commits them loses no outcome if its process is killed. Any thread may call it. Private.
 #[pyfunction]
-#[pyo3(signature = (recorder: "OutcomeRecorder", entries, outcomes, /))]
-pub fn record_outcomes(recorder: &OutcomeRecorder, entries: Items<'_, '_>, outcomes: Items<'_, '_>) -> PyResult<()> {
-    for (entry, outcome) in entries.0.try_iter()?.zip(outcomes.0.try_iter()?) {
+#[pyo3(signature = (recorder: "OutcomeRecorder", entries: "object", outcomes: "object", /))]
+pub fn record_outcomes(
+    recorder: &OutcomeRecorder,
+    entries: &Bound<'_, PyAny>,
+    outcomes: &Bound<'_, PyAny>,
+) -> PyResult<()> {
+    for (entry, outcome) in entries.try_iter()?.zip(outcomes.try_iter()?) {
         if let Some(call) = &entry?.cast::<Entry>()?.get().keyed {
             let outcome = outcome?;
             recorder.record(call, &outcome, !outcome.is_instance_of::<PyBaseException>())?;
         }
     }
-    recorder.flush(entries.0.py(), 0)
+    recorder.flush(entries.py(), 0)
 }
 
 impl PyStateMachine {
