@@ -156,7 +156,10 @@ async def test_the_status_names_a_member_that_keeps_the_gate_shut_even_while_it_
     assert await run(1, "await readiness(calls)") is None
     assert max(run.formats()) < 10
 
-    await run(1, "await calls.remove(3), await hits.add()")
+    await run(1, "await calls.remove(3)")
+    for number in 1, 2:  # either may lead
+        await run(number, "await until(lambda: not calls.status().gate_held_by)")
+    await run(1, "await hits.add()")
     assert await gate_held_by(1) == []
     assert "upgrade" not in await run.tool("status")
     assert "format 10" in (run.folder / "1/FORMAT").read_text()

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.upgrade.releases import FORMER, THIS
-from tests.upgrade.scripted import NODES, ROLLOUTS
+from tests.upgrade.scripted import ALL_BUT_LAST, NODES, ROLLOUTS
 
 pytestmark = pytest.mark.asyncio
 
@@ -39,7 +39,8 @@ async def test_the_former_release_reads_a_new_member_of_the_enum_that_this_one_h
 @pytest.mark.parametrize(("writer", "reader"), [(FORMER, THIS), (THIS, FORMER)])
 async def test_either_release_imports_the_export_of_the_other(run, writer, reader):
     for release in FORMER, THIS:
-        await run.start(NODES, release, "query")
+        # Once all nodes are upgraded, the previous release's command cannot read their state.
+        await run.start(ALL_BUT_LAST if release == THIS and writer == FORMER else NODES, release, "query")
         await run(1, f"await orders.put('a', Order(count=1)), await sales.clear(), {WRITE}")
         (file := run.folder / "file").write_text(await run.tool("export", release=writer))
         await run(1, "[await it.clear() for it in (orders, sales, regions)]")
