@@ -14,12 +14,15 @@ import inspect
 import itertools
 import types
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from ..._binding._codec._schemas import schema_of
 from ..._core import DataDigest
 from .._classes._signature import Exactly, Signature
 from .._codec._data_digests import new_digest
+
+Part: TypeAlias = tuple[str, object, bool]
+"""A name, a value, and whether a later build may lack it."""
 
 _ACCUMULATING_METHODS: Final = frozenset({"add", "append", "appendleft", "extend"})
 
@@ -47,16 +50,24 @@ def _plan_of_command(signature: Signature) -> tuple[bool, list[tuple[str, bool]]
     return has_choice, [(str(at), name in signature.defaults) for at, name in enumerate(signature.hints)]
 
 
-def data_of_transaction(key: str, function: Any, args: tuple[Any, ...], called: bytes) -> DataDigest:
-    """Return the digest of a transaction's data. `called` stands for what a lambda calls, or is empty."""
-    digest = new_digest(key)
-    _add_call(digest, "", function, (None, *args), set())  # None takes the place of the `Transaction`
+def data_of_transaction(function: Any, args: tuple[Any, ...], called: bytes) -> list[Part]:
+    """Return the data of a transaction. `called` stands for what a lambda calls, or is empty."""
+    parts = list[Part]()
+    _add_call(parts, "", function, (None, *args), set())  # None takes the place of the `Transaction`
     if called:
-        digest.add("calls", called, is_optional=True)
+        parts.append(("calls", called, True))
+    return parts
+
+
+def digest_of_parts(key: str, parts: list[Part]) -> DataDigest:
+    """Return the digest of a transaction's data, as it is now."""
+    digest = new_digest(key)
+    for name, value, is_optional in parts:
+        digest.add(name, value, is_optional=is_optional)
     return digest
 
 
-def _add_call(digest: DataDigest, prefix: str, function: Any, args: tuple[Any, ...], seen: set[object]) -> None:
+def _add_call(parts: list[Part], prefix: str, function: Any, args: tuple[Any, ...], seen: set[object]) -> None:
     """Add the data that a function has in a call with `args`. `seen` has the IDs of the functions that were added.
 
     A captured function has a `prefix` for its paths. All its data is optional, since a later build may not call it.
@@ -80,16 +91,16 @@ def _add_call(digest: DataDigest, prefix: str, function: Any, args: tuple[Any, .
         else:
             break
     if owner is not None:
-        digest.add(f"{prefix}self", owner, is_optional=True)
+        parts.append((f"{prefix}self", owner, True))
     if kind is types.FunctionType:
-        _add_arguments(digest, prefix, function, args, kwargs, first=0 if owner is None else 1)
-        _add_captured(digest, prefix, function, seen)
+        _add_arguments(parts, prefix, function, args, kwargs, first=0 if owner is None else 1)
+        _add_captured(parts, prefix, function, seen)
     else:
-        digest.add(f"{prefix}*", (args, kwargs), is_optional=bool(prefix))
+        parts.append((f"{prefix}*", (args, kwargs), bool(prefix)))
 
 
 def _add_arguments(
-    digest: DataDigest, prefix: str, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, first: int
+    parts: list[Part], prefix: str, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, first: int
 ) -> None:
     """Add the arguments of a call, with the defaults of the others. `first` is 1 if the first parameter is `self`."""
     code = function.__code__
@@ -106,16 +117,16 @@ def _add_arguments(
             value = defaults[at - required_count]
         else:
             continue
-        digest.add(f"{prefix}{at}", value, is_optional=is_captured or at >= required_count)
+        parts.append((f"{prefix}{at}", value, is_captured or at >= required_count))
     if len(args) > len(names):
-        digest.add(f"{prefix}*", args[len(names) :], is_optional=is_captured)
+        parts.append((f"{prefix}*", args[len(names) :], is_captured))
     if kwargs or function.__kwdefaults__:
         keyword_defaults: dict[str, object] = function.__kwdefaults__ or {}
         for name, value in sorted((keyword_defaults | kwargs).items()):
-            digest.add(f"{prefix}{name}=", value, is_optional=is_captured or name in keyword_defaults)
+            parts.append((f"{prefix}{name}=", value, is_captured or name in keyword_defaults))
 
 
-def _add_captured(digest: DataDigest, prefix: str, function: Any, seen: set[object]) -> None:
+def _add_captured(parts: list[Part], prefix: str, function: Any, seen: set[object]) -> None:
     """Add the variables that a function captures, and the data of the functions among them."""
     is_lambda = function.__code__.co_name == "<lambda>"
     if not is_lambda and function.__closure__ is None:
@@ -128,19 +139,19 @@ def _add_captured(digest: DataDigest, prefix: str, function: Any, seen: set[obje
     # A lambda passes its variables on, as arguments. A later build of a function may capture more or fewer.
     is_optional = bool(prefix) or not is_lambda
     if is_lambda:
-        digest.add(f"{prefix}literals", inputs.literals, is_optional=is_optional)
+        parts.append((f"{prefix}literals", inputs.literals, is_optional))
     for at, name in enumerate(inputs.variables):
         value = values[name] if name in values else function.__globals__.get(name)
         if name in inputs.appended and type(value) in (list, set, collections.deque):  # a log of attempts, or the like
             continue
         path = f"{prefix}${at if is_lambda else name}"
-        digest.add(path, value, is_optional=is_optional)
+        parts.append((path, value, is_optional))
         # A closure may be given the operation itself, as the wrapper of a decorator is. `called` covers a lambda's.
         if not is_lambda and type(value) in (types.FunctionType, types.MethodType):
-            digest.add(f"{path}()", getattr(value, "__name__", None), is_optional=True)
+            parts.append((f"{path}()", getattr(value, "__name__", None), True))
         if _may_carry_data(value) and id(value) not in seen:
             seen.add(id(value))
-            _add_call(digest, f"{path}/", value, (), seen)
+            _add_call(parts, f"{path}/", value, (), seen)
 
 
 def _may_carry_data(value: Any) -> bool:

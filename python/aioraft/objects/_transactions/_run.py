@@ -45,7 +45,7 @@ from ._idempotency_fingerprints import (
 from ._kept_results import decoder_for, encode_for_retries
 from ._prefetch import EncodedCall
 from ._reads import Conflict
-from ._request_data import data_of_transaction
+from ._request_data import Part, data_of_transaction, digest_of_parts
 from ._result_size import is_longer_than
 from ._transaction import Transaction
 
@@ -92,8 +92,8 @@ class Keyed(NamedTuple):
     call_digests: FunctionDigests
     request: bytes
     """The request digest, from before the function has run."""
-    mutable_args: tuple[Any, ...] | None
-    """The function's arguments; None if it has no data that it could change."""
+    mutable_parts: list[Part] | None
+    """The function's data; None if it has none that it could change."""
 
     @classmethod
     def of(
@@ -106,17 +106,18 @@ class Keyed(NamedTuple):
     ) -> Keyed:
         call_digests = digests_of_function(function, name, digest_fingerprint(fingerprint))
         key_digest = digest_key(key, "")
-        data = data_of_transaction(key, function, args, call_digests.called)
+        parts = data_of_transaction(function, args, call_digests.called)
+        data = digest_of_parts(key, parts)
         request = request_digest(data.finish(), has_fingerprint=fingerprint is not None)
         # With a fingerprint, the data counts only for a retry from another build, which has objects of its own.
         is_watched = data.is_mutable and fingerprint is None
-        return cls(key, key_digest, call_digests, request, args if is_watched else None)
+        return cls(key, key_digest, call_digests, request, parts if is_watched else None)
 
-    def request_after(self, function: Callable[..., Any]) -> bytes:
+    def request_after(self) -> bytes:
         """Return the request digest to store, once the function has run."""
-        if self.mutable_args is None:
+        if self.mutable_parts is None:
             return self.request
-        data = data_of_transaction(self.key, function, self.mutable_args, self.call_digests.called)
+        data = digest_of_parts(self.key, self.mutable_parts)
         return with_changed_data(self.request, data.finish())
 
 
@@ -245,7 +246,7 @@ class Run:
         if self._key is not None:
             key = RequestKey(self._key.key_digest, await route.key_lifetime(self._deadline))
             kept_result, schema = self._keep_for_retries(result)
-            request = self._key.request_after(self.function)
+            request = self._key.request_after()
             reads.append(as_read(self._key.call_digests.stored, self._key.key_digest, request, schema))
         number = next(self._log.numbers)
         priority_s = self._contention.priority_s()

@@ -21,7 +21,7 @@ import pytest
 
 import aioraft
 from aioraft.objects._codec._data_digests import DIGEST_BYTES_MAX, is_same_data, new_digest
-from aioraft.objects._transactions._request_data import data_of_transaction
+from aioraft.objects._transactions._request_data import data_of_transaction, digest_of_parts
 
 pytestmark = pytest.mark.unit
 
@@ -241,7 +241,7 @@ def test_cycles_and_depth_end():
 
 PROGRAM = """
 import dataclasses, datetime, decimal
-from aioraft.objects._transactions._request_data import data_of_transaction
+from aioraft.objects._transactions._request_data import data_of_transaction, digest_of_parts
 
 @dataclasses.dataclass(frozen=True)
 class Line:
@@ -253,7 +253,7 @@ def handle(customer, lines):
     return lambda t: print(t, [(it, customer) for it in lines], {"x": prices, "y": -1}, sep="a", end=("b", 7))
 
 function = handle("ann", {Line("a"), Line("b", 2), Line("c"), "d", "e"})
-print(data_of_transaction("key", function, (), b"").finish().hex())
+print(digest_of_parts("key", data_of_transaction(function, (), b"")).finish().hex())
 """
 
 
@@ -272,7 +272,10 @@ def buy(t, customer, item="bolt", *more, express=False, **options): ...
 
 
 def same_call(first, second):
-    digests = [data_of_transaction("key", function, tuple(args), b"").finish() for function, *args in (first, second)]
+    digests = [
+        digest_of_parts("key", data_of_transaction(function, tuple(args), b"")).finish()
+        for function, *args in (first, second)
+    ]
     return is_same_data(*digests)
 
 
@@ -384,6 +387,8 @@ def test_the_counters_and_logs_of_a_function_are_not_compared():
 def test_without_the_idempotency_key_no_part_of_a_digest_can_be_guessed():
     async def register(t, password, hint=""): ...
 
-    first, second = (data_of_transaction(key, register, ("secret", "pet"), b"").finish() for key in ("ann", "bob"))
+    first, second = (
+        digest_of_parts(key, data_of_transaction(register, ("secret", "pet"), b"")).finish() for key in ("ann", "bob")
+    )
     for part in slice(0, 6), slice(6, 12), slice(14, 18):
         assert first[part] != second[part]
