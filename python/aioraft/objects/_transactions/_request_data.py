@@ -185,6 +185,10 @@ def _inputs_of(code: types.CodeType) -> _Inputs:
         if step.opname in ("LOAD_CONST", "LOAD_SMALL_INT"):
             if following.opname != "CALL_KW":  # otherwise these are the names of keywords
                 literals.update(_literals_in(step.argval))
+        elif step.opname == "LOAD_COMMON_CONSTANT":
+            # Python 3.15 loads a few literals in this way, and both it and 3.14 load some builtins.
+            if step.argrepr in ("-1", "''", "False", "True"):
+                literals.add(step.argrepr)
         elif step.opname == "STORE_DEREF":
             assigned.add(step.argval)
         elif (step.opname == "LOAD_DEREF" and step.argval in code.co_freevars) or (

@@ -6,6 +6,7 @@ import datetime
 import decimal
 import enum
 import functools
+import itertools
 import os
 import pathlib
 import subprocess
@@ -357,6 +358,12 @@ def in_helper(customer):
 def test_the_data_that_a_function_brings_along_is_compared(make):
     assert same_call((make("ann"),), (make("ann"),))
     assert not same_call((make("ann"),), (make("bob"),))
+
+
+def test_every_literal_of_a_lambda_is_compared():
+    functions = [eval(f"lambda t: buy(t, {literal})") for literal in ("-1", "''", "False", "True", "None", "0", "300")]
+    for first, second in itertools.combinations(functions, 2):
+        assert not same_call((first,), (second,))
 
 
 def test_the_function_that_a_closure_was_given_is_compared():
