@@ -32,7 +32,7 @@ async def poll(shard: aioraft.Shard) -> None:
                     print(f"{name!r} has failed: {type(error).__name__}", flush=True)
                     continue
                 if digest != await keys.get(f"seen/{name}"):
-                    await keys.put(f"seen/{name}", digest, holding=shard)
+                    await keys.put(f"seen/{name}", digest)
                     print(f"{name!r} has changed", flush=True)
             await asyncio.sleep(INTERVAL_S)
 

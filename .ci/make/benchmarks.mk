@@ -33,6 +33,9 @@ bench-consistency: optimised ## Measure the cost of SQLite's consistency check (
 bench-machines: optimised ## Compare a state in SQLite with one that only counts, and watchers with readers of the log
 	@$(BIN)/python -m benches.state_machines.state_machines $(ARGS)
 
+bench-fences: optimised ## Compare the CPU time of writes under a lock with that of the same writes outside
+	@$(BIN)/python -m benches.hot_paths.fences $(ARGS)
+
 bench-growth: optimised ## Measure time and memory with ten times the keys, waiters, watchers and clients (ARGS=--publish)
 	@$(BIN)/python -m benches.scaling.growth $(ARGS)
 
@@ -72,5 +75,5 @@ bench-raw: optimised ## Compare aioraft.raw with raft-rs without Python, in alte
 	@$(BIN)/python -m benches.hot_paths.raw_pump $(ARGS)
 
 .PHONY: optimised bench bench-redis bench-sql bench-service bench-neighbours bench-failover bench-sqlite-loop
-.PHONY: bench-consistency bench-machines bench-growth bench-long instructions compile-instructions compile-openraft
+.PHONY: bench-consistency bench-machines bench-fences bench-growth bench-long instructions compile-instructions compile-openraft
 .PHONY: bench-openraft bench-steady bench-headline bench-calls bench-raw

@@ -28,7 +28,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  │    └── MembershipTimeoutError        its deadline passed                                      (also TimeoutError)
  ├── RemoteError                   a node raised an exception of a class that clients do not have
  ├── JobError                      a job has no result: it was dead-lettered, cancelled or forgotten
- ├── LockLostError                 a lock was lost while the code under it ran, or before a call `holding` it
+ ├── LockLostError                 a lock was lost while the code under it ran, or before a write that it fences
  ├── LockTimeoutError              a lock was not free before its deadline                        (also TimeoutError)
  ├── Compacted                     the log cannot continue after a reader's position: begin again from the state
  ├── MissedMessagesError           a topic no longer has messages that a subscriber has yet to get
@@ -44,7 +44,7 @@ import enum
 import re
 import types
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from .._importing import publish_errors
 
@@ -533,8 +533,8 @@ class LockLostError(RaftError):
     The body was cancelled before another node could get the lock, unless the event loop was blocked. If the body still
     writes with its fencing token, every resource that has seen a later token rejects the write.
 
-    A call with `holding=` raises it if the lock or term had ended before the call's entry. `outcome` is then
-    `Outcome.NOT_COMMITTED`: the call was not applied.
+    A write in the body of a lock, tick or term, or with `holding=`, raises it if that was lost before the write's
+    entry. `outcome` is then `Outcome.NOT_COMMITTED`: the write was not applied. See `unfenced`.
 
     `aioraft.coordination.DistributedLock` raises a subclass that is also a TimeoutError.
     """
@@ -544,6 +544,13 @@ class LockLostError(RaftError):
         super().__init__(*args)
         if args[1:] == (False,):
             self.outcome = Outcome.NOT_COMMITTED
+
+
+def is_fence_refusal(error: BaseException | None) -> bool:
+    """Whether `error` only says that writes were refused, because their lock or term had ended."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(is_fence_refusal, cast("BaseExceptionGroup[BaseException]", error).exceptions))
+    return isinstance(error, LockLostError) and error.outcome is Outcome.NOT_COMMITTED
 
 
 class LockTimeoutError(RaftError, TimeoutError):

@@ -15,6 +15,7 @@ from .._binding._background._django_connections import clean_up
 from .._binding._background._supervisor import Handler, HandlerError, refuse_unrun, warn_if_sigterm_kills
 from .._binding._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
 from .._binding._runtime._cancel_scope import acted_for
+from .._binding._runtime._fenced_bodies import FENCED_BODIES
 from .._binding._runtime._os_abstraction import start_when_possible
 from .._binding._runtime._tracing import tracing
 from .._binding._system.signals import block_sigterm
@@ -123,6 +124,7 @@ class _HandlerThreads:
         outcome: _Outcome = asyncio.get_running_loop().create_future()
         context = self._context.copy()
         context.run(HELD_JOB.set, job := HELD_JOB.get())
+        context.run(FENCED_BODIES.set, FENCED_BODIES.get())
         context.run(tracing.tracer.carry())
         self._calls.put((self._proxy._wrap_result(argument), context, outcome, acted_for()))
         held = job if job is not None and job.item is argument else argument._claim

@@ -133,7 +133,7 @@ class Term(ContextManagerProxy["Term"], of=_leadership.Term):
     @property
     def ended(self) -> bool:
         """Whether this node is known to have lost leadership in this term, or `lead` needs its work to return."""
-        return bool(self._run(lambda term: term.ended))
+        return self._claim.asks_to_end()
 
     @property
     def _claim(self) -> TermClaim:

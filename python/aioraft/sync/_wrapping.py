@@ -31,17 +31,19 @@ from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protoc
 from .._binding._errors import NodeClosedError, ProposalTimeoutError, RaftError, ReentrantCallError
 from .._binding._hook_detection import signature_of
 from .._binding._input_copies import copy_data, copy_deeply
+from .._binding._log._leadership import Term
 from .._binding._log._log import Log
 from .._binding._runtime import runtime
 from .._binding._runtime._cancel_scope import act_for
 from .._binding._runtime._cross_loop_calls import post_soon
+from .._binding._runtime._fenced_bodies import FENCED_BODIES, FencedBody
 from .._binding._runtime._futures import ignore_failure
 from .._binding._runtime._tasks import shielded, start_task
 from .._binding._runtime._tracing import tracing
 from .._binding._runtime._transaction_context import DIRECT_CALLS
 from .._binding._usage_warnings import WAITING_THREAD
 from .._core import CallQueue
-from ..coordination import Grant
+from ..coordination import Grant, Tick
 from ..objects._classes._help_and_mock_support import as_plain_method
 from ..objects._classes._replicated import GUARDS, is_declared
 from ..objects._tables._scan import Scan
@@ -326,11 +328,13 @@ class ContextManagerProxy(Proxy, Generic[T]):
         body = _WithBody(runner)
         try:
             runner.thread.call(runner.run, self, body.enter)
+            body.fence_this_thread()
             self._bodies.append(body)
             return cast(T, body.granted if isinstance(body.granted, Grant) else self)
         except BaseException:  # such as Ctrl-C at the moment when a lock is granted
             if body in self._bodies:
                 self._bodies.remove(body)
+            body.end_fencing()
             runner.thread.post(body.abandon, KeyboardInterrupt)
             raise
 
@@ -341,6 +345,7 @@ class ContextManagerProxy(Proxy, Generic[T]):
             if body.runner is not self._per_process.runner():
                 return False  # in a forked child: the lock belongs to the parent, which releases it
             self._bodies.remove(body)
+            body.end_fencing()
             return bool(body.runner.thread.call(body.leave, kind, error, trace))
         except NodeClosedError:
             if kind is None and body is not None and isinstance(body.granted, Grant):
@@ -350,6 +355,7 @@ class ContextManagerProxy(Proxy, Generic[T]):
             body = body or self._current_body()
             if body in self._bodies:
                 self._bodies.remove(body)
+            body.end_fencing()
             body.runner.thread.post(body.abandon, kind)
             raise
 
@@ -371,8 +377,18 @@ class _WithBody:
         self.runner = runner
         self.thread_id = threading.get_ident()
         self.granted: Any = None
+        self._fenced: FencedBody | None = None
         self._task: asyncio.Task[bool] | None = None
         self._exit_info: asyncio.Future[tuple[Any, Any, Any]] | None = None
+
+    def fence_this_thread(self) -> None:
+        """Fence the writes of the calling thread, as the `async with` has done for its own task."""
+        if isinstance(self.granted, Grant | Tick | Term):
+            self._fenced = FencedBody(self.granted._claim)
+
+    def end_fencing(self) -> None:
+        if self._fenced is not None:
+            self._fenced.leave()
 
     async def enter(self, manager: Any) -> None:
         loop = asyncio.get_running_loop()
@@ -588,6 +604,8 @@ class LoopThread:
             return _call_on_loop_thread(function, args)
         if (direct := DIRECT_CALLS.get()) is not None:
             function = functools.partial(_in_context, functools.partial(DIRECT_CALLS.set, direct), function)
+        if bodies := FENCED_BODIES.get():
+            function = functools.partial(_in_context, functools.partial(FENCED_BODIES.set, bodies), function)
         if tracing.is_on:
             function, begin = functools.partial(_in_context, tracing.tracer.carry(), function), None
         call = _PendingCall(self._calls, function, args)
@@ -616,6 +634,8 @@ class LoopThread:
 
         If that task is cancelled, the call has ended when this raises.
         """
+        if bodies := FENCED_BODIES.get():
+            function = functools.partial(_in_context, functools.partial(FENCED_BODIES.set, bodies), function)
         if tracing.is_on:
             function = functools.partial(_in_context, tracing.tracer.carry(), function)
         call = _AwaitedCall(self._calls, function, args)
@@ -879,7 +899,7 @@ class _AwaitedCall(_PendingCall):
 
 
 async def _in_context(enter: Callable[[], object], function: Callable[..., Any], *args: Any) -> Any:
-    """Make a call for a thread that is in a transaction or a span. Contexts do not pass between threads."""
+    """Make a call for a thread that is in a transaction, a lock or a span. Contexts do not pass between threads."""
     enter()
     result = function(*args)
     return await result if inspect.iscoroutine(result) else result

@@ -785,7 +785,8 @@ impl<C: Connection> Client<C> {
                     refused.push((number, Failure::TooLong { reason }));
                 } else {
                     link.put_floor(floor);
-                    link.put(&release_0_6::request_for(link.host.capabilities, proposal.request(number)));
+                    let command = release_0_6::command_for(link.host.capabilities, &proposal.command);
+                    link.put(&proposal.request(number, &command));
                 }
             }
             // Reads wait while the host may be behind this client (rule W2), and while a change of hosts waits for the

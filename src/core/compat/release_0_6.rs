@@ -2,10 +2,12 @@
 //!
 //! Delete this module, and its callers' calls, when [`Release::OLDEST_PEER`] is raised.
 
+use std::borrow::Cow;
+
 use crate::messages::admin::{Answer, Problem, ProblemKind, Response};
-use crate::messages::client::{ClientRequest, ReadFailure, Reply};
+use crate::messages::client::{ReadFailure, Reply};
 use crate::messages::release::{Capabilities, Capability, Release};
-use crate::state::command::{self, REQUEST_DIGEST_LEN};
+use crate::state::command::{self, Command};
 
 /// The release of a sender whose Hello ends before that field. It has no capabilities.
 pub(crate) const RELEASE: Release = Release(0, 6, 0);
@@ -33,15 +35,13 @@ pub fn reply_for(client: Capabilities, reply: Reply<'_>) -> Reply<'_> {
     }
 }
 
-/// Returns `request` in the form that a host with these capabilities can read.
-pub(crate) fn request_for(host: Capabilities, request: ClientRequest<'_>) -> ClientRequest<'_> {
-    if let ClientRequest::Propose { number, kind, payload } = request
-        && let Some(kind) = kind.without_request_digest()
-        && !host.has(Capability::Stamps)
-    {
-        return ClientRequest::Propose { number, kind, payload: payload.get(REQUEST_DIGEST_LEN..).unwrap_or_default() };
+/// Returns `command` in the form that a host with these capabilities can read.
+pub(crate) fn command_for(host: Capabilities, command: &Command) -> Cow<'_, Command> {
+    let mut command = Cow::Borrowed(command);
+    if !host.has(Capability::Stamps) && command.needs_gate() {
+        command.to_mut().downgrade();
     }
-    request
+    command
 }
 
 /// Returns the refusal that a tool with these capabilities gets in place of `response`, if it has entries that the tool
@@ -70,16 +70,15 @@ pub(crate) fn says_no_replica(host: Capabilities, reason: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::{CommandKind, KEY_LEN};
+    use crate::state::command::{CommandKind, KEY_LEN, REQUEST_DIGEST_LEN};
 
     #[test]
     fn r1_only_a_host_that_reads_it_gets_the_digest_of_a_request() {
         let body = [[1; REQUEST_DIGEST_LEN].as_slice(), &[2; KEY_LEN], b"payload"].concat();
-        let request = || ClientRequest::Propose { number: 7, kind: CommandKind::Request, payload: &body };
-        let older =
-            ClientRequest::Propose { number: 7, kind: CommandKind::Keyed, payload: &body[REQUEST_DIGEST_LEN..] };
-        assert_eq!(request_for(Capabilities::NONE, request()), older);
-        assert_eq!(request_for(Capabilities::default(), request()), request());
+        let request = Command::of(CommandKind::Request, &body);
+        let older = Command::of(CommandKind::Keyed, &body[REQUEST_DIGEST_LEN..]);
+        assert_eq!(*command_for(Capabilities::NONE, &request), older);
+        assert_eq!(*command_for(Capabilities::default(), &request), request);
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub enum Capability {
     NoReplicaCode,
     /// It sends and reads the `lineage` of [`Reply::Open`](super::client::Reply::Open).
     SessionLineage,
-    /// It reads the commands of [level 10](crate::state::feature_level::STAMPS): stamps, and the digests of requests.
+    /// It reads the commands of [level 10](crate::state::feature_level::STAMPS): stamps, request digests and outer fences.
     Stamps,
 }
 

@@ -594,6 +594,11 @@ class DriverHandle:
         before that term.
         """
     @property
+    def leading_term(self, /) -> int | None:
+        """
+        The term in which this node leads and has caught up; None once it has stopped. Any thread may ask.
+        """
+    @property
     def leads(self, /) -> bool:
         """
         Whether this node leads, and has applied everything that was committed before. Any thread may ask.
@@ -672,7 +677,7 @@ class DriverHandle:
         Announce that `close` follows. From now on, a call fails with `NodeClosedError` if it cannot succeed because
         other nodes have closed. Does nothing if the node does not run.
         """
-    def propose(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, fence: "tuple[int, int, int] | None" = None) -> Future[Any]:
+    def propose(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None) -> Future[Any]:
         """
         Propose a copy of `data`. The future resolves with the result of `apply` on this node.
 
@@ -680,15 +685,14 @@ class DriverHandle:
         `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
         `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
         the same `key`, which `aioraft._binding._wire._keys` encodes, only the first is applied; the others fail with
-        `AppliedWithoutResultError`. `fence` has the owner, the number and the token of a claim: unless that holds at the
-        command's entry, the future fails with `LockLostError`.
+        `AppliedWithoutResultError`.
         """
-    def propose_for_thread(self, /, call: "object", data: bytes | bytearray | memoryview, timeout: "float | None") -> bool:
+    def propose_for_thread(self, /, call: "object", data: bytes | bytearray | memoryview, timeout: "float | None", options: "ProposalOptions") -> bool:
         """
         Propose a copy of `data` for a thread that waits. Instead of resolving a future, the node calls
         `call.end(result, exception)` on the loop's thread. Any thread of the process may call this.
 
-        Returns False while the node is `full`, and proposes nothing then.
+        Returns False while the node is `full`, and proposes nothing then. Of the options, only `fences` counts.
         """
     def propose_in_task(self, data: bytes | bytearray | memoryview, timeout: "float | None", options: "ProposalOptions | None" = None, /) -> Awaitable[Any]:
         """
@@ -701,10 +705,10 @@ class DriverHandle:
         result or exception of each item, in order. If this raises, no item is proposed. All else is as for
         `propose_in_task`, but the options `key` and `unchecked` are ignored.
         """
-    def propose_unless_full(self, data: bytes | bytearray | memoryview, timeout: "float | None", encode_result: "bool", /) -> Awaitable[Any] | None:
+    def propose_unless_full(self, data: bytes | bytearray | memoryview, timeout: "float | None", options: "ProposalOptions", /) -> Awaitable[Any] | None:
         """
         Like `propose_in_task` for the state machine, but returns None while the node is `full`, and proposes nothing
-        then.
+        then. The options `kind`, `key` and `unchecked` are ignored.
         """
     def query(self, /, question: "bytes", kind: "int", stale: "bool", timeout: "float | None") -> Future[Any]:
         """
@@ -1250,17 +1254,17 @@ class ProposalOptions:
     - `key`: of all commands with the same key, only the first is applied, and the others fail with
       `AppliedWithoutResultError`. `aioraft._binding._wire._keys` encodes it.
     - `unchecked`: a client's host checks the command first, and may fail it with `DeclinedError`.
-    - `fence`: the owner, the number and the token of a claim. Unless that claim holds its lock at the command's entry,
-      the call fails with `LockLostError`.
+    - `fences`: the owner, the number and the token of each of some claims, the innermost last. Unless they all hold their
+      locks at the command's entry, the call fails with `LockLostError`. Until the gate opens, only the last one counts.
     - `term`: a node appends the command only while it leads in this term, and otherwise the call fails with
       `LockLostError`.
     - `encode_result`: a node passes the result through `aioraft._binding._wire._outcomes.copy_result` before it applies
       another entry.
     """
-    def __new__(cls, /, *, kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = False) -> ProposalOptions: ...
-    def fenced(self, /, fence: "tuple[int, int, int] | None", term: "int | None") -> ProposalOptions:
+    def __new__(cls, /, *, kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False, fences: "list[tuple[int, int, int]] | None" = None, term: "int | None" = None, encode_result: "bool" = False) -> ProposalOptions: ...
+    def fenced(self, /, fences: "list[tuple[int, int, int]]", term: "int | None") -> ProposalOptions:
         """
-        Return a copy with this `fence` and `term`. Where one is None, the copy keeps the present value.
+        Return a copy with these `fences` and this `term`. If `fences` is empty, the copy keeps the present ones.
         """
 
 @final

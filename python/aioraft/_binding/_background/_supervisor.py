@@ -20,7 +20,7 @@ from types import FrameType
 from typing import Any, Final, cast
 
 from .._config import Duration, as_seconds
-from .._errors import ConfigError, describe_type, safe_repr
+from .._errors import ConfigError, describe_type, is_fence_refusal, safe_repr
 from .._hook_detection import takes_arguments
 from .._runtime import runtime
 from .._runtime._cancel_scope import CancelScope, act_for
@@ -139,8 +139,6 @@ class HandlerCall:
         self.result: object = None
         self.delivery: Delivery | None = None
         """The job, for its span."""
-        self.is_expected: Callable[[BaseException], bool] | None = None
-        """Says whether an exception is the usual way in which lost work ends, and so no failure."""
 
     async def run(self, argument: object) -> bool:
         """Call the handler with `argument`, wait until it has ended, and return whether it returned normally.
@@ -217,8 +215,8 @@ class HandlerCall:
             self._ended.set_result(None)
 
     def _fail(self, error: BaseException, cancelled: asyncio.CancelledError | None) -> bool:
-        """Log and count the handler's `error`, unless it is expected, or a cancellation that we caused. Return False,
-        for `run`.
+        """Log and count the handler's `error`, unless it is a cancellation that we caused, or a write that was refused
+        because the work is lost. Return False, for `run`.
 
         A `HandlerError` is raised instead, to end the loop. `cancelled`, a cancellation of `run` itself, is raised
         last.
@@ -226,7 +224,7 @@ class HandlerCall:
         if isinstance(error, HandlerError):
             raise error
         was_stopped = isinstance(error, asyncio.CancelledError) and (cancelled or self._is_interrupted)
-        if not was_stopped and not (self.is_expected is not None and self.is_expected(error)):
+        if not was_stopped and not (is_fence_refusal(error) and self._is_lost()):
             self._counts.failures += 1
             self._report(logging.ERROR, "has failed", error)
         if cancelled is not None:

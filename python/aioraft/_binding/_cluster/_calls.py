@@ -359,9 +359,9 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         `fingerprint`: what identifies the request instead of `data`, such as the body of the HTTP request. Pass it if a
         retry has other data than its first attempt, such as a new ID or time.
 
-        `holding`: the grant of a lock, semaphore or election, a tick, or a term, from this same node, client or group.
-        The proposal takes effect only if the grant, tick or term is still valid at the proposal's log position, so it
-        is never applied after a write by the next holder or leader (fencing).
+        In the body of a lock, election, tick or term, the proposal takes effect only if that is still valid at the
+        proposal's log position, so it is never applied after a write by the next holder or leader (fencing). See
+        `unfenced`. `holding` does the same anywhere: it takes a grant, tick or term of this node, client or group.
 
         `needs`: the state machine version that introduced this command. The call waits until that version is in effect.
         It triggers the version upgrade as soon as all voters are connected, and they and the connected learners support
@@ -387,7 +387,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         - `AppliedWithoutResultError`: applied, but this node learned of it from a snapshot; or this is a retry, and its
           first result is not kept.
         - `KeyReusedError`: not applied, because `key` belongs to another request.
-        - `LockLostError`: not applied, because `holding` had ended.
+        - `LockLostError`: not applied, because its lock or term had ended.
         - `NodeClosedError`, `FatalError`: see their `outcome`.
 
         Cancellation stops the wait, but not the proposal.
@@ -483,10 +483,10 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Each item is a separate proposal: the items are applied in any order, and each may fail independently. With
         `return_exceptions` the list holds the exceptions of failed items. Otherwise the exception of the first failed
         item is raised when all items have finished; the others may have been applied. An error that affects the whole
-        call (an item that is too long or not bytes, a timeout while waiting for capacity, a closed node, a `holding`
+        call (an item that is too long or not bytes, a timeout while waiting for capacity, a closed node, a lock
         that is known to have ended) is raised immediately, with nothing proposed.
 
-        `holding` fences each item: if the lock or term ends during the call, the items after that point in the log fail
+        Each item is fenced: if its lock or term ends during the call, the items after that point in the log fail
         with `LockLostError`. `result` is the type of each item's result.
 
         `timeout` applies to all items together; `needs`, errors and cancellation are as with `propose`.
@@ -548,7 +548,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Raises:
         - `NotCommittedError` (`ProposalTimeoutError`, `ProposalTooLargeError`, `MemoryLimitError`): nothing is written.
           If a command failed, as `put` does on a full queue, its exception is the `__cause__`.
-        - `LockLostError`: nothing is written, because `holding` had ended.
+        - `LockLostError`: nothing is written, because its lock or term had ended.
         - `OutcomeUnknownError`: all of it may be applied, or none. Retry it only with the same `key`.
         - `AppliedWithoutResultError`: `key` was used before, and that result was not kept.
         - `KeyReusedError`: nothing is written, because `key` belongs to another request.
@@ -909,7 +909,7 @@ class ReplicaCalls(Calls[R]):
         ```python
         async def assign(term: aioraft.Term) -> None:
             while True:
-                await node.propose(await next_assignment(), holding=term)
+                await node.propose(await next_assignment())
 
 
         await node.lead(assign)  # on every node
@@ -919,8 +919,8 @@ class ReplicaCalls(Calls[R]):
         which is cancelled when the term ends. If it raises, the exception is logged and counted, and it is called again
         after a backoff that grows from 0.1 to 5 seconds. If it returns, it is called again in this node's next term.
 
-        The next leader may start its work shortly before this node's work is cancelled, so pass `holding=term` to each
-        write.
+        The next leader may start its work shortly before this node's work is cancelled, so the term fences the work's
+        writes: see `Term`.
 
         Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running when the call is made.
         """

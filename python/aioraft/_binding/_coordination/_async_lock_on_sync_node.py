@@ -10,8 +10,10 @@ import asyncio
 import contextlib
 from typing import Any
 
+from .._errors import is_fence_refusal
 from .._runtime._accept_sync_nodes import SyncCalls, post_to
 from .._runtime._cancel_scope import CancelScope
+from .._runtime._fenced_bodies import FencedBody
 from .._runtime._futures import ignore_failure
 from .._runtime._tasks import start_task
 from ._lock import Grant, Lock
@@ -28,6 +30,7 @@ class CrossLoopLock:
         self._node = node
         self._lock = lock
         self.body = CancelScope(f"the lock {lock.name!r}")
+        self._fenced: FencedBody  # set by `enter`
         self._loop = asyncio.get_running_loop()
         self._granted: asyncio.Future[Grant] = self._loop.create_future()
         self._lost: asyncio.Future[str] = self._loop.create_future()
@@ -50,17 +53,20 @@ class CrossLoopLock:
         if self._task.done():
             self._task.result()
         self._lost.add_done_callback(lambda lost: self.body.cancel(lost.result()))
-        return self._granted.result()
+        grant = self._granted.result()
+        self._fenced = FencedBody(grant._claim)
+        return grant
 
-    async def leave(self, kind: type[BaseException] | None) -> None:
-        """Release the lock after the body has ended with an exception of type `kind`, or None.
+    async def leave(self, kind: type[BaseException] | None, error: BaseException | None) -> None:
+        """Release the lock after the body has ended with `error`, of type `kind`, or None.
 
-        Raises `LockLostError` if the lock was lost, but an exception of the body takes precedence.
+        Raises `LockLostError` if the lock was lost, but another exception of the body takes precedence.
         """
         was_cancelled = self.body.leave(kind)
+        self._fenced.leave()
         post_to(self._node, self._has_left.set)
         await asyncio.wait([self._task])
-        if was_cancelled or kind is None:
+        if was_cancelled or kind is None or is_fence_refusal(error):
             self._task.result()
 
     async def _hold(self, _: object) -> None:

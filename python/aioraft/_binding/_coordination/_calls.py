@@ -30,11 +30,12 @@ class CoordinationCalls:
     - `ttl`: seconds. A node without contact with the cluster for this long loses its locks and its places in their
       queues. So does a node whose event loop is blocked, since the loop renews them. Choose a `ttl` longer than a
       leader failover, which takes about twice `Config.election_timeout`. Locks of a process that has died are free
-      after `ttl`, or as soon as its node has restarted (see `Config.release_locks_on_exit`). A client's `session_ttl`
-      replaces `ttl` if it is shorter.
+      after `ttl`, or earlier with `Config.release_locks_on_exit`. A client's `session_ttl` replaces `ttl` if it is
+      shorter.
+    - The body's writes to the cluster are fenced: once the lock is lost, they raise `LockLostError`. See `unfenced`.
     - If a lock is lost while the body of its `async with` runs, the body is cancelled before another node can get the
       lock. A body cannot be cancelled while its process or machine is suspended, or if it does not await. It can then
-      run at the same time as the next holder's: let the protected resource check the fencing token. If a suspended
+      run at the same time as the next holder's: let any other system check the fencing token. If a suspended
       machine's clock had stopped as well, the node learns of the loss only from the log. It then cancels the body
       within a third of `ttl` after it has caught up.
     - Clocks may differ in rate by up to 0.2% (clock drift), and in offset by any amount (clock skew).

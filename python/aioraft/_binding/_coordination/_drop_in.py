@@ -82,7 +82,7 @@ class DistributedLock(Lock):
             return await super().__aexit__(kind, error, trace)
         holder = next((held for held in self._holders if held.body.is_current_task), self._holders[-1])
         self._holders.remove(holder)
-        await holder.leave(kind)
+        await holder.leave(kind, error)
 
 
 class LeadershipChecker(Protocol):

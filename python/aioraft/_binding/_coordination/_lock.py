@@ -1,7 +1,8 @@
 """Locks, semaphores and elections.
 
 Each `async with` makes a *claim*: a request in the cluster's lock table, which waits and then holds the lock under a
-lease. The code inside the `async with` is the *body*, which is cancelled if the lease is lost.
+lease. The code inside the `async with` is the *body*, which is cancelled if the lease is lost, and whose writes are
+fenced.
 """
 
 from __future__ import annotations
@@ -15,11 +16,12 @@ from types import TracebackType
 from .._background._handler_loops import LoopTask
 from .._background._supervisor import Handler
 from .._config import Duration, check_timeout
-from .._errors import LockLostError, NodeClosedError
+from .._errors import LockLostError, NodeClosedError, is_fence_refusal
 from .._log._claims import Claim, check_name, check_note, check_permits, check_ttl
 from .._log._log import Log
 from .._runtime._cancel_scope import CancelScope
 from .._runtime._failure_backoff import iterator_with_failure_backoff, methods_with_failure_backoff
+from .._runtime._fenced_bodies import FencedBody
 from .._runtime._tracing import tracing
 
 
@@ -27,10 +29,11 @@ class Grant:
     """A held lock, as `async with` returns it: its fencing token, and whether it was lost."""
 
     def __init__(self, name: str, claim: Claim, body: CancelScope) -> None:
-        """`claim` must hold the lock. `body` cancels the code inside the `async with`."""
+        """`claim` must hold the lock. `body` cancels the code inside the `async with`, whose task must call this."""
         self._name = name
         self._claim = claim
         self._body = claim.body = body
+        self._fenced = FencedBody(claim)
         claim.on_lost = self._on_lost
 
     @property
@@ -162,8 +165,11 @@ class Lock:
         grant._claim.claims.bodies.remove(grant._claim.what, grant._body)
         # This is True only if a loss or a resignation has cancelled the body, and nothing else has.
         was_cancelled = grant._body.leave(kind)
+        grant._fenced.leave()
         await grant._claim.release()
-        if grant._claim.is_lost and (was_cancelled or kind is None):
+        # The caller must be able to catch the loss by one class, even if a write has noticed it first.
+        is_refusal_of_other_class = is_fence_refusal(error) and not isinstance(error, self._lost_error)
+        if grant._claim.is_lost and (was_cancelled or kind is None or is_refusal_of_other_class):
             raise self._lost_error(
                 f"the {self._kind} {self._name!r} was lost before the code that it protects had "
                 f"finished{grant._claim.cause}"

@@ -27,12 +27,14 @@ from .._errors import (
     NodeClosedError,
     RaftError,
     ReentrantCallError,
+    is_fence_refusal,
 )
 from .._log._claims import CLAIM_ENDED, Claim, default_note
 from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._cancel_scope import CancelScope
 from .._runtime._failure_backoff import methods_with_failure_backoff
+from .._runtime._fenced_bodies import FencedBody
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
 from ._tick_retention import interval_ns, keep_ns, mark_of
 
@@ -71,9 +73,9 @@ class _Record:
 class Tick:
     """A tick that only this node has claimed. The work is the body of its `async with`.
 
-    Each timer has a lock, and only its holder gets ticks. The body is cancelled when the node loses that lock. The
-    `async with` catches this cancellation, and raises nothing: the code after it continues, and the node waits for its
-    turn again. Other cancellations are not caught.
+    Each timer has a lock, and only its holder gets ticks. When the node loses that lock, the body is cancelled, and
+    its writes raise `LockLostError`. The `async with` catches both, and raises nothing: the code after it continues,
+    and the node waits for its turn again. Other cancellations are not caught.
 
     The tick is done when the body has ended, even with an exception. If the node dies, is cancelled or loses the lock
     before that, and the timer has `missed="run"`, another node runs the tick again, with the same token.
@@ -86,7 +88,7 @@ class Tick:
         self._at = at
         self._token = token
         self._scheduled = scheduled
-        self._is_entered = False
+        self._fenced: FencedBody | None = None
 
     @property
     def scheduled(self) -> float:
@@ -112,17 +114,20 @@ class Tick:
 
     async def __aenter__(self) -> Tick:
         """Begin the work of this tick. From now on, a loss of the timer's lock cancels the body."""
-        if self._is_entered:
+        if self._fenced is not None:
             raise RuntimeError("a tick can be entered once: iterate over its timer for the next one")
-        self._is_entered = True
         self._timer._begin(self._claim, CancelScope("a tick"))
+        self._fenced = FencedBody(self._claim)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        """Mark the tick as done in the cluster. Suppresses a cancellation that came from the timer."""
-        return await self._timer._end(self._claim, self._at, kind)
+        """Mark the tick as done in the cluster. Suppresses what only the loss of the timer's lock has raised."""
+        if self._fenced is not None:
+            self._fenced.leave()
+        is_refused = is_fence_refusal(error) and self._claim.is_lost
+        return await self._timer._end(self._claim, self._at, kind) or is_refused
 
 
 @methods_with_failure_backoff

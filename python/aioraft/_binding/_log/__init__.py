@@ -17,7 +17,7 @@
 | `_subscription_start` | where an iteration "from now on" begins, and the writes that wait for that |
 | `_leadership` | the iterators over leaders and terms; work that runs on the leader |
 | `_claims` | acquires and renews locks |
-| `_fences` | turns `holding=` into the fence of a command |
+| `_fences` | turns `holding=`, and the locks around a write, into the fences of its command |
 | `_lock_bodies` | warns of a task that waits for a lock that it holds |
 | `_lock_holder_waits` | waits until the holders of a lock change |
 """

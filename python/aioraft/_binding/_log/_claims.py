@@ -162,6 +162,7 @@ class Claim:
         """`what` names the lock in messages, and `note` its holder; `ttl` is in seconds."""
         self.claims = claims
         """The `Claims` of the replica or session that made this claim."""
+        self.log = claims.log
         self.what = what
         self.note = note
         self.number = number
@@ -189,6 +190,7 @@ class Claim:
         self.has_asked_to_end = False
         """Whether that thread has learned of it. Its work then does not count as finished."""
         self._is_lost = False
+        self._is_only_closing = False
         self._watching: asyncio.Future[None] | None = None
 
     @property
@@ -198,6 +200,13 @@ class Claim:
         """
         # In this order, because the loop's thread sets `_is_lost` before it clears `is_active`.
         return (self.is_active and self.token != 0 and self.seconds_left() <= 0) or self._is_lost
+
+    def has_lapsed(self) -> bool:
+        """Return whether another process may hold the lock by now. May be called from any thread.
+
+        Unlike `is_lost`, this stays false while a closing node waits for the body, which may still save its work.
+        """
+        return (self.is_active and self.seconds_left() <= 0) or (self._is_lost and not self._is_only_closing)
 
     def asks_to_end(self) -> bool:
         """Return `Grant.lost`: whether the work should stop. Records that the work has seen a request to stop.
@@ -217,6 +226,11 @@ class Claim:
             self._count_lost()
             if self.on_lost is not None:
                 self.on_lost()
+
+    def mark_closing(self) -> None:
+        """Stop the body as after a loss, because the node closes. The lock stays held until it is released."""
+        self._is_only_closing = not self.is_lost
+        self.mark_lost()
 
     def _count_lost(self) -> None:
         """Set `is_lost` and `cause`, and report the loss to the log and the metrics unless the claim is idle."""
@@ -534,7 +548,7 @@ class Claims:
         # `is_work_past_its_lease` looks there for bodies that continue after the close.
         _closed[self] = None
         claims = list(self._claims.values())
-        self._slices.add(claim.mark_lost if claim.token else functools.partial(self.drop, claim) for claim in claims)
+        self._slices.add(claim.mark_closing if claim.token else functools.partial(self.drop, claim) for claim in claims)
         if self._claims:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(seconds):

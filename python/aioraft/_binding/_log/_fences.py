@@ -1,18 +1,29 @@
-"""`Holding`: the lock or the term under which a call must take effect.
+"""The fences of a write: the locks and the term under which it must take effect.
 
-The command of such a call carries a *fence*. Every replica checks a lock's fence at the command's entry (rule L5). A
-term is checked by its leader alone, which appends the entry only in that term (rule L9).
+They come from its `holding=`, and from the bodies in which it is made (rule L10). Every replica checks a lock's fence
+at the command's entry (rule L5). A term is checked by its leader alone, which appends the entry only in that term
+(rule L9).
 """
 
 from __future__ import annotations
 
 import dataclasses
-from typing import NamedTuple, Protocol, cast
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
-from ..._core import DriverHandle
+from ..._core import DriverHandle, ProposalOptions
 from .._background._handler_loops import Loops
-from .._errors import ConfigError, LockLostError, Outcome, describe_type
+from .._errors import AppliedWithoutResultError, ConfigError, LockLostError, ProposalError, describe_type
+from .._runtime import runtime
+from .._runtime._fenced_bodies import FENCED_BODIES, Lease
+from .._wire._entries import Data
 from ._claims import Claim
+
+Fences: TypeAlias = tuple[list[tuple[int, int, int]], int | None]
+"""The arguments of `ProposalOptions.fenced`: the locks, in which the owner 0 stands for the sender, and the term."""
+
+_NEVER_HELD: Final = (0, 0, 1)
+"""A fence that no claim has, because their numbers begin at 1."""
 
 
 class LogId(NamedTuple):
@@ -35,25 +46,26 @@ class TermClaim:
     has_asked_to_end: bool = False
     """Whether that work has seen `is_wanted_back`."""
 
+    cause = ""
+
+    @property
+    def what(self) -> str:
+        """Its name in messages."""
+        return f"the leadership in term {self.number}"
+
     @property
     def is_lost(self) -> bool:
-        """Whether this node knows that it no longer leads in this term."""
-        if self.driver.stopped is not None:
-            return True
-        # The last field is the term in which this node leads, or None if it does not.
-        *_, leading_term = self.driver.leadership
-        return leading_term != self.number
+        """Whether this node knows that it no longer leads in this term. May be read from any thread."""
+        return self.has_lapsed()
+
+    def has_lapsed(self) -> bool:
+        """Like `Claim.has_lapsed`."""
+        return self.driver.leading_term != self.number
 
     def asks_to_end(self) -> bool:
         """Return `Term.ended`: whether the work should stop. Records that the work has seen a request to stop."""
         self.has_asked_to_end = self.is_wanted_back
         return self.has_asked_to_end or self.is_lost
-
-    def explains(self, error: BaseException) -> bool:
-        """Whether `error` only says that fenced calls were refused, now that this term has ended."""
-        if isinstance(error, BaseExceptionGroup):
-            return all(map(self.explains, cast("BaseExceptionGroup[BaseException]", error).exceptions))
-        return isinstance(error, LockLostError) and error.outcome is Outcome.NOT_COMMITTED and self.is_lost
 
 
 class Holding(Protocol):
@@ -61,11 +73,6 @@ class Holding(Protocol):
 
     @property
     def _claim(self) -> Claim | TermClaim: ...
-
-
-def is_term(holding: Holding) -> bool:
-    """Whether `holding` is a term of this node's leadership, and not a lock."""
-    return isinstance(getattr(holding, "_claim", None), TermClaim)
 
 
 def claim_of(holding: Holding, log: LogId) -> Claim | TermClaim:
@@ -85,12 +92,12 @@ def claim_of(holding: Holding, log: LogId) -> Claim | TermClaim:
 
 def _check_lock(claim: Claim, log: LogId) -> None:
     """Raise unless the lock was acquired through `log`, and is still held as far as this process knows."""
-    if claim.claims.log != log:
+    if claim.log != log:
         raise ConfigError(
             f"holding: {claim.what} belongs to another group, node or client, and cannot fence this call: take the "
             "lock where the call is made, as in `group.lock(...)`"
         )
-    if claim.is_lost or not claim.is_active:
+    if claim.has_lapsed() or not claim.is_active:
         raise LockLostError(f"the call was not applied: {claim.what} had ended before it{claim.cause}", False)
 
 
@@ -105,12 +112,98 @@ def _check_term(claim: TermClaim, log: LogId) -> None:
         raise LockLostError(f"the call was not applied: this node no longer leads in term {claim.number}", False)
 
 
-def fence_of(holding: Holding, log: LogId, driver: DriverHandle) -> tuple[tuple[int, int, int] | None, int | None]:
-    """Return the `fence` and the `term` of the `ProposalOptions` for a command that `driver` sends. One is None."""
-    claim = claim_of(holding, log)
-    if isinstance(claim, TermClaim):
-        return None, claim.number
-    # While a replica of a group arrives or leaves, locks stay with the replica or session that acquired them.
-    owner = claim.claims.driver
-    owner_id = 0 if owner is driver else owner.status()["id"]  # 0 stands for the sender
-    return (owner_id, claim.number, claim.token), None
+def fences_of(log: LogId, driver: DriverHandle, holding: Holding | None) -> Fences:
+    """Return the fences of a write that the current code makes to `log`, through `driver`.
+
+    Raises `LockLostError` if this process knows that one of its locks is lost. That is the only check of a lock in
+    another log, and of one whose body has ended.
+    """
+    explicit = None if holding is None else claim_of(holding, log)
+    claims: list[Lease] = []
+    for body in FENCED_BODIES.get():
+        claim = body.claim
+        if body.was_lost if body.has_ended else claim.has_lapsed():
+            raise _lost_error([claim])
+        if not body.has_ended and claim is not explicit and claim.log == log:
+            claims.append(claim)
+    if explicit is not None:
+        claims.append(explicit)  # last, because only that fence counts until the release's gate opens
+    locks: list[tuple[int, int, int]] = []
+    term = None
+    for claim in claims:
+        if isinstance(claim, Claim):
+            # While a replica of a group arrives or leaves, locks stay with the replica or session that acquired them.
+            owner = claim.claims.driver
+            locks.append((0 if owner is driver else owner.status()["id"], claim.number, claim.token))
+        elif isinstance(claim, TermClaim):
+            term = claim.number
+    return locks, term
+
+
+def is_under_term(holding: Holding | None, log: LogId) -> bool:
+    """Whether a term of this node's leadership fences a write that the current code makes to `log`."""
+    return any(isinstance(claim, TermClaim) for claim in (*_running_claims(log), getattr(holding, "_claim", None)))
+
+
+def _running_claims(log: LogId) -> list[Lease]:
+    return [body.claim for body in FENCED_BODIES.get() if not body.has_ended and body.claim.log == log]
+
+
+async def propose_fenced(
+    driver: DriverHandle,
+    data: Data,
+    seconds: float | None,
+    options: ProposalOptions,
+    log: LogId,
+    holding: Holding | None,
+) -> Any:
+    """Do what `driver.propose_in_task` does, with the fences of the current code. `data` must not change meanwhile."""
+    began = runtime.monotonic()
+    left_s = seconds
+    fences = fences_of(log, driver, holding)
+    while True:
+        try:
+            return await driver.propose_in_task(data, left_s, options.fenced(*fences))
+        except LockLostError as error:
+            refusal = error
+        fences = fences_for_resend(refusal, fences, log, driver, holding)
+        if seconds is not None:
+            left_s = max(0.0, seconds - (runtime.monotonic() - began))
+
+
+def fences_for_resend(
+    refusal: LockLostError, sent: Fences, log: LogId, driver: DriverHandle, holding: Holding | None
+) -> Fences:
+    """Return the fences with which a refused write is sent again, or raise `LockLostError` if it is not.
+
+    It is sent again if a body has ended normally since. The write then comes from a task that the body has started, and
+    the release of the lock has overtaken it.
+    """
+    if (fences := fences_of(log, driver, holding)) != sent:
+        return fences
+    raise refusal if holding is not None else _lost_error(_running_claims(log))
+
+
+async def find_duplicate(driver: DriverHandle, seconds: float | None, options: ProposalOptions) -> int:
+    """Return the index of a duplicate if the idempotency key in `options` is known to be used, and otherwise 0.
+
+    Replicas look the key up before they check the fence. So this proposes an empty command that is never applied.
+    """
+    try:
+        await driver.propose_in_task(b"", seconds, options.fenced([_NEVER_HELD], None))
+    except AppliedWithoutResultError as error:
+        return error.index
+    except (LockLostError, ProposalError):
+        pass
+    return 0
+
+
+def _lost_error(claims: Sequence[Lease]) -> LockLostError:
+    """Return the error for a write in the bodies of these claims, one of which is lost."""
+    what = " or ".join(claim.what for claim in claims)
+    cause = next((claim.cause for claim in claims if claim.cause), "")
+    return LockLostError(
+        f"the call was not applied, because it was made under {what}, which is lost{cause}. To write all the same, as "
+        "in a `finally` that records the failure, use `with aioraft.unfenced():`",
+        False,
+    )

@@ -13,6 +13,7 @@ The layers above use no other clock, randomness or thread, so a random seed deci
 | `_tasks` | starts and shields tasks alike with every task factory and Python version |
 | `_transaction_context` | says whether a call comes from the function of a transaction |
 | `_coalesced_timeouts` | provides cheap timers, and timers that do not keep a node alive |
+| `_fenced_bodies` | says under which locks a write is made |
 | `_freezegun` | finds the real clocks and classes while a test uses freezegun |
 | `_cross_loop_calls` | runs coroutines on the event loops of other threads |
 | `_accept_sync_nodes` | reaches the asynchronous node behind a blocking one |

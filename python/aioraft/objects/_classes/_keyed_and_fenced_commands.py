@@ -1,4 +1,4 @@
-"""Sends the commands that need more than `Log.send`: an idempotency key, a fence, or steps on the caller.
+"""Sends the commands that need more than `Log.send`: an idempotency key, or steps on the caller.
 
 A `Receipt` is an idempotency record: the index and the outcome that the first call with a key stores for its retries.
 *Steps* are the calls that a caller makes around a command: see `_collections._caller_side_evaluation`.
@@ -7,8 +7,8 @@ A `Receipt` is an idempotency record: the index and the outcome that the first c
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ..._binding._codec._values import decoder_of
 from ..._binding._config import Timeout, resolve_timeout
@@ -46,6 +46,8 @@ from .._wire._transactions import (
 from .._wire._type_ids import ByFingerprint
 from ._signature import Signature
 
+F = TypeVar("F", bound=Callable[..., object])
+
 
 class Idempotency(Protocol):
     """An idempotency key, and the digests that distinguish a retry from a different call with that key."""
@@ -69,15 +71,32 @@ class Guards(NamedTuple):
     holding: Holding | None
 
 
-async def call_guarded(log: ObjectLog, call: Call, timeout: Timeout, guards: Guards) -> Any:
-    """Send a command with an idempotency key or a fence, and return its result, or that of the key's first call."""
+def never_fenced(function: F) -> F:
+    """Mark a command, below its `@command`, that only `holding=` fences, and not the lock around its caller."""
+    function.__dict__["_is_never_fenced"] = True
+    return function
+
+
+def send_command(log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None) -> Coroutine[Any, Any, Any]:
+    """Send a command without its caller-side steps, and return its result."""
+    if guards is None:
+        return log.base.send(call, timeout)
+    if guards.idempotency is None:
+        return log.base.send(call, timeout, guards.holding)
+    return _call_with_key(log, call, timeout, guards.idempotency, guards.holding)
+
+
+async def _call_with_key(
+    log: ObjectLog, call: Call, timeout: Timeout, idempotency: Idempotency, holding: Holding | None
+) -> Any:
+    """Send a command with an idempotency key, and return its result, or that of the key's first call."""
     target, command, args, kwargs = call
     versions = target._schema().commands[command]
     newest = versions[max(versions)]
     try:
         deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
-        request = b"" if guards.idempotency is None else guards.idempotency.digest_request(newest, args, kwargs)
-        version, receipt = await _GuardedCall(log, pin_arguments(call), guards, request, deadline).run()
+        request = idempotency.digest_request(newest, args, kwargs)
+        version, receipt = await _KeyedCall(log, pin_arguments(call), idempotency, holding, request, deadline).run()
         signature = versions[version] if version else newest
         return result_of(receipt, signature.what, signature.read)
     except Exception as error:
@@ -122,20 +141,14 @@ class _Caller:
         return self.log.base.send((self.call[0], name, args, {}), self.deadline.seconds())
 
     def send(self, args: tuple[Any, ...]) -> Awaitable[Any]:
-        call, seconds = (
-            (*self.call[:2], (), dict(zip(self.signature.hints, args, strict=True))),
-            self.deadline.seconds(),
-        )
-        return (
-            self.log.base.send(call, seconds)
-            if self.guards is None
-            else call_guarded(self.log, call, seconds, self.guards)
-        )
+        target, command, _, _ = self.call
+        kwargs = dict(zip(self.signature.hints, args, strict=True))
+        return send_command(self.log, (target, command, (), kwargs), self.deadline.seconds(), self.guards)
 
 
 @dataclasses.dataclass
-class _GuardedCall:
-    """One call of a command with an idempotency key or a fence.
+class _KeyedCall:
+    """One call of a command with an idempotency key.
 
     A retry gets the outcome of its key's first call, even if it could not be applied now. Most calls are not retries,
     so the idempotency record is looked up only when the command cannot be sent, or its result is missing.
@@ -143,37 +156,36 @@ class _GuardedCall:
 
     log: ObjectLog
     call: Call
-    guards: Guards
+    idempotency: Idempotency
+    holding: Holding | None
     request: bytes
-    """From `Idempotency.digest_request`; empty without a key."""
+    """From `Idempotency.digest_request`."""
     deadline: Deadline
 
     async def run(self) -> tuple[int | None, Receipt]:
         """Return the version that was sent, if any, and the idempotency record."""
-        if (idempotency := self.guards.idempotency) is None:
-            return await self._send(None)
         backend = self.log.current()
         target, command, _, _ = self.call
-        digest = digest_key(idempotency.key, f"{target._name}/{command}")  # one id can serve several commands
+        digest = digest_key(self.idempotency.key, f"{target._name}/{command}")  # one id can serve several commands
         key = RequestKey(digest, await backend.route.key_lifetime(self.deadline))
-        if backend.agreed(target, command) is None and (first := await self._find_first_call(idempotency, key, None)):
+        if backend.agreed(target, command) is None and (first := await self._find_first_call(key, None)):
             return first
         retry_deadline = Deadline(key.lifetime_s / 2)
         while True:
             try:
                 return await self._send(key)
             except (NotCommittedError, LockLostError, AppliedWithoutResultError) as error:
-                if first := await self._find_first_call(idempotency, key, error):
+                if first := await self._find_first_call(key, error):
                     return first
                 # If its entry has left no idempotency record, the command has raised and changed nothing: it can be
                 # sent again.
                 if not isinstance(error, AppliedWithoutResultError) or retry_deadline.seconds() == 0:
                     raise
 
-    async def _send(self, key: RequestKey | None) -> tuple[int | None, Receipt]:
+    async def _send(self, key: RequestKey) -> tuple[int | None, Receipt]:
         log = self.log
         target, command, args, kwargs = self.call
-        holding = self.guards.holding
+        holding = self.holding
         if holding is not None:
             claim_of(holding, log.id)
         method = log.current().agreed(target, command) or await log.on_backend(
@@ -187,9 +199,7 @@ class _GuardedCall:
             raise NotCommittedError(receipt)
         return method.declared_version, receipt
 
-    async def _find_first_call(
-        self, idempotency: Idempotency, key: RequestKey, error: RaftError | None
-    ) -> tuple[int | None, Receipt] | None:
+    async def _find_first_call(self, key: RequestKey, error: RaftError | None) -> tuple[int | None, Receipt] | None:
         """Look up the key's idempotency record, and return it as `run` does; None if there is none.
 
         `error` is what sending has raised, if it was tried. It is raised again if the records cannot be read.
@@ -197,7 +207,7 @@ class _GuardedCall:
         log = self.log
         target, command, _, _ = self.call
         signature = max(target._schema().commands[command].items())[1]
-        call_digest = idempotency.digest_call(self.call, self.request)
+        call_digest = self.idempotency.digest_call(self.call, self.request)
         request = ReadRequest(None, [], [Ask(RECEIPTS, AS_PARCEL, key.digest, call_digest, ())])
         try:
             reading = await log.on_backend(lambda backend: backend.read(request, self.deadline))

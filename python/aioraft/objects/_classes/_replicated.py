@@ -37,6 +37,7 @@ from ..._binding._hook_detection import signature_of
 from ..._binding._log._route import Route
 from ..._binding._runtime._accept_sync_nodes import SyncCalls
 from ..._binding._runtime._failure_backoff import raise_after_backoff
+from ..._binding._runtime._fenced_bodies import FENCED_BODIES, await_unfenced
 from ..._binding._runtime._tracing import traced_call, tracing
 from ..._binding._runtime._transaction_context import DIRECT_CALLS
 from ..._binding._state_machine import Raises, check_raises
@@ -49,7 +50,7 @@ from .._log._remote_wait import RemoteWait
 from .._tables._table import Table, frozen_state_error
 from .._wire._headers import ObjectCommand, command_header
 from ._key_type_warnings import warn_of_set_elements, warn_of_table_keys
-from ._keyed_and_fenced_commands import Guards, call_guarded, call_in_steps
+from ._keyed_and_fenced_commands import Guards, call_in_steps, send_command
 from ._round_trip_warnings import RoundTripWarnings
 from ._signature import Signature
 from ._traced_commands import send_traced
@@ -444,6 +445,7 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
     has_own_timeout = _has_own_timeout(function)
     has_own_holding = "holding" in signature_of(function).parameters
     may_have_steps = hasattr(function, "_choose_steps")
+    is_never_fenced = hasattr(function, "_is_never_fenced")
 
     def call(
         target: Replicated, /, *args: Any, timeout: Timeout = DEFAULT_TIMEOUT, **kwargs: Any
@@ -470,6 +472,8 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
             sending = send(log, (target, name, args, kwargs), timeout, guards)
         else:
             sending = log.base.send((target, name, args, kwargs), timeout)
+        if is_never_fenced and FENCED_BODIES.get():
+            sending = await_unfenced(sending)
         # Python's warning shows this name if the call is never awaited.
         sending.__qualname__ = what  # type: ignore[attr-defined]
         return sending
@@ -477,7 +481,7 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
     def send(log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None) -> Coroutine[Any, Any, Any]:
         if may_have_steps and (signature := call[0]._schema().commands[name].get(version)) and signature.steps:
             return call_in_steps(log, call, timeout, guards, signature)
-        return log.base.send(call, timeout) if guards is None else call_guarded(log, call, timeout, guards)
+        return send_command(log, call, timeout, guards)
 
     return call
 

@@ -43,10 +43,10 @@ _NO_LOCK: Final = (0, 0, 0)
 (rule R1)."""
 
 CHECKED_COMMAND: Final = ProposalOptions(kind=OBJECT)
-CHECKED_COMPOUND: Final = ProposalOptions(kind=OBJECT, fence=_NO_LOCK)
+CHECKED_COMPOUND: Final = ProposalOptions(kind=OBJECT, fences=[_NO_LOCK])
 # A client's host checks the arguments and the version of these before it proposes them, and may decline them.
 UNCHECKED_COMMAND: Final = ProposalOptions(kind=OBJECT, unchecked=True)
-UNCHECKED_COMPOUND: Final = ProposalOptions(kind=OBJECT, unchecked=True, fence=_NO_LOCK)
+UNCHECKED_COMPOUND: Final = ProposalOptions(kind=OBJECT, unchecked=True, fences=[_NO_LOCK])
 
 T = TypeVar("T")
 
@@ -57,7 +57,7 @@ Call: TypeAlias = tuple["Replicated", str, tuple[Any, ...], dict[str, Any]]
 @final
 @dataclasses.dataclass(slots=True)
 class Compound:
-    """A transaction, or a command with a key or a fence."""
+    """A transaction, or a command with an idempotency key."""
 
     what: str
     """Its name in errors."""
@@ -192,7 +192,7 @@ class Backend(abc.ABC):
     def future(self) -> asyncio.Future[None]:
         """Return a future for `Waiters`, which fails when the driver stops."""
 
-    # Transactions, and commands with a key or a fence
+    # Transactions, and commands with an idempotency key
 
     @abc.abstractmethod
     def check_transactions(self) -> None:

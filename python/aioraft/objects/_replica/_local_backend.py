@@ -90,7 +90,7 @@ class LocalBackend(Backend):
         return ObjectProposal(request, data, CHECKED_COMMAND, method, admitted_bytes)
 
     def _encode_compound(self, compound: Compound) -> ObjectProposal:
-        """Encode a transaction, or a command with a key or a fence. Its steps have their versions already."""
+        """Encode a transaction, or a command with a key. Its steps have their versions already."""
         admitted = self._client_queries.admission.check_record(compound.content)
         memory_bytes = None if isinstance(admitted, str) else admitted  # a text says why it must wait
         return ObjectProposal(compound, entry_of(compound.content), CHECKED_COMPOUND, memory_bytes=memory_bytes)
@@ -188,7 +188,7 @@ class LocalBackend(Backend):
     def future(self) -> asyncio.Future[None]:
         return self._running.future()
 
-    # Transactions, and commands with a key or a fence
+    # Transactions, and commands with an idempotency key
 
     def check_transactions(self) -> None:
         if (objects := self._objects)._aioraft_open_log is None:

@@ -34,6 +34,7 @@ from ..._binding._errors import (
     RemoteError,
 )
 from ..._binding._runtime import runtime
+from ..._binding._runtime._fenced_bodies import await_unfenced
 from ..._binding._runtime._futures import ignore_failure
 from ..._binding._runtime._tasks import start_task
 from ._errors import MigrationError, SQLError, sql_error_in
@@ -153,7 +154,7 @@ class Migrator:
         if task is None:
             self._warn_of_skipped_programs()
         if task is None or (task.done() and runtime.monotonic() >= self._recheck_at_s):
-            task = self._task = start_task(self._migrate(), name="aioraft: migrations")
+            task = self._task = start_task(await_unfenced(self._migrate()), name="aioraft: migrations")
             ignore_failure(task)
         return task
 

@@ -28,7 +28,7 @@ impl Engine {
             let writes = commands.iter_mut().filter(|command| command.kind().has_result());
             writes.for_each(|command| command.set_level(feature_level::OWN));
         } else {
-            commands.iter_mut().for_each(Command::drop_request_digest);
+            commands.iter_mut().for_each(Command::downgrade);
         }
     }
 }

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 
-use crate::bridge::convert::payload::Fence;
+use crate::state::locks::Holder;
+
+/// The owner, the number and the token of a claim.
+type Fence = (u64, u64, u64);
 
 /// How `DriverHandle.propose_in_task` and `propose_many` propose a command. It is immutable, so most proposals share
 /// a constant. Private.
@@ -13,8 +16,8 @@ use crate::bridge::convert::payload::Fence;
 /// - `key`: of all commands with the same key, only the first is applied, and the others fail with
 ///   `AppliedWithoutResultError`. `aioraft._binding._wire._keys` encodes it.
 /// - `unchecked`: a client's host checks the command first, and may fail it with `DeclinedError`.
-/// - `fence`: the owner, the number and the token of a claim. Unless that claim holds its lock at the command's entry,
-///   the call fails with `LockLostError`.
+/// - `fences`: the owner, the number and the token of each of some claims, the innermost last. Unless they all hold their
+///   locks at the command's entry, the call fails with `LockLostError`. Until the gate opens, only the last one counts.
 /// - `term`: a node appends the command only while it leads in this term, and otherwise the call fails with
 ///   `LockLostError`.
 /// - `encode_result`: a node passes the result through `aioraft._binding._wire._outcomes.copy_result` before it applies
@@ -28,8 +31,8 @@ pub struct ProposalOptions {
     pub key: Option<Arc<[u8]>>,
     /// Whether a client's host has yet to check the command.
     pub is_unchecked: bool,
-    /// The lock under which the command must be applied.
-    pub fence: Option<Fence>,
+    /// The locks under which the command must be applied.
+    pub fences: Vec<Holder>,
     /// The only term in which the command may be appended.
     pub term: Option<u64>,
     /// Whether the result is encoded right after `apply`.
@@ -39,8 +42,14 @@ pub struct ProposalOptions {
 impl ProposalOptions {
     /// The options of an ordinary command for the application's state machine.
     pub fn plain() -> &'static Self {
-        static PLAIN: ProposalOptions =
-            ProposalOptions { kind: 1, key: None, is_unchecked: false, fence: None, term: None, encodes_result: false };
+        static PLAIN: ProposalOptions = ProposalOptions {
+            kind: 1,
+            key: None,
+            is_unchecked: false,
+            fences: Vec::new(),
+            term: None,
+            encodes_result: false,
+        };
         &PLAIN
     }
 }
@@ -50,22 +59,28 @@ impl ProposalOptions {
     #[new]
     #[pyo3(signature = (
         *, kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false,
-        fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, encode_result: "bool" = false
+        fences: "list[tuple[int, int, int]] | None" = None, term: "int | None" = None, encode_result: "bool" = false
     ))]
     fn new(
         kind: u8,
         key: Option<&[u8]>,
         unchecked: bool,
-        fence: Option<Fence>,
+        fences: Option<Vec<Fence>>,
         term: Option<u64>,
         encode_result: bool,
     ) -> Self {
-        Self { kind, key: key.map(Arc::from), is_unchecked: unchecked, fence, term, encodes_result: encode_result }
+        let fences = holders(fences.unwrap_or_default());
+        Self { kind, key: key.map(Arc::from), is_unchecked: unchecked, fences, term, encodes_result: encode_result }
     }
 
-    /// Return a copy with this `fence` and `term`. Where one is None, the copy keeps the present value.
-    #[pyo3(signature = (fence: "tuple[int, int, int] | None", term: "int | None"))]
-    fn fenced(&self, fence: Option<Fence>, term: Option<u64>) -> Self {
-        Self { fence: fence.or(self.fence), term: term.or(self.term), ..self.clone() }
+    /// Return a copy with these `fences` and this `term`. If `fences` is empty, the copy keeps the present ones.
+    #[pyo3(signature = (fences: "list[tuple[int, int, int]]", term: "int | None"))]
+    fn fenced(&self, fences: Vec<Fence>, term: Option<u64>) -> Self {
+        let fences = if fences.is_empty() { self.fences.clone() } else { holders(fences) };
+        Self { key: self.key.clone(), fences, term, ..*self }
     }
+}
+
+fn holders(fences: Vec<Fence>) -> Vec<Holder> {
+    fences.into_iter().map(|(owner, claim, token)| Holder { owner, claim, token }).collect()
 }

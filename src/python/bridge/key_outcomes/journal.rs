@@ -66,7 +66,7 @@ impl Journal {
                 frames.iter().map(|records| FRAME_HEADER_BYTES + records.len()).sum::<usize>() == bytes.len();
             is_damaged |= !is_whole;
             let records = || frames.iter().copied().flat_map(decode_records);
-            // The later entries are applied again. In a directory that begins anew, they are those of another log.
+            // The later entries are applied again. If the state is empty, they may be those of another log.
             let segment = Segment::sealed(records().filter(|record| record.index <= durable));
             if !is_whole || segment.record_count() < records().count() {
                 shortened.push(id);

@@ -30,7 +30,7 @@ pub fn record_outcomes(
 }
 
 impl PyStateMachine {
-    /// `None` on a client, and on a node without a state machine.
+    /// `None` without a replica, as on a client.
     #[inline]
     pub fn recorder(&self) -> Option<&OutcomeRecorder> {
         self.recorder.as_ref().map(Py::get)

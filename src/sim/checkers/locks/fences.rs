@@ -24,7 +24,7 @@ impl Checker for Fences {
             _ if self.is_recovered => {}
             MachineEvent::Fences { call, name, token } => _ = self.calls.insert(*call, (*name, *token)),
             MachineEvent::HoldsLock { name, token, .. } => _ = self.grants.insert((*name, *token)),
-            MachineEvent::Applied { applied } if applied.command.fence().is_some() => {
+            MachineEvent::Applied { applied } if applied.command.fences().next().is_some() => {
                 self.applied.extend(decode(applied.command.payload()).map(|(call, _)| (call, applied.index)));
             }
             _ => {}
