@@ -17,7 +17,7 @@ import asyncio, json, sys, aioraft
 from aioraft.objects import Counter
 
 async def main(name, where, data_dir, config):
-    config = aioraft.Config(**config)
+    config = aioraft.Config(**{"release_locks_on_exit": True, **config})
     if data_dir is None:
         calls = aioraft.connect(where, config=config)
     else:
@@ -38,7 +38,7 @@ async def holder(
 ) -> AsyncIterator[asyncio.subprocess.Process]:
     """Run a process that holds the lock `name` in the cluster and in a group.
 
-    The process is node 3 if `data_dir` is given, and otherwise a client.
+    The process is node 3 if `data_dir` is given, and otherwise a client. By default it has `release_locks_on_exit`.
     """
     arguments = json.dumps([name, where, data_dir and str(data_dir), config])
     process = await asyncio.create_subprocess_exec(

@@ -82,11 +82,11 @@ class Config:
     """If True, the node leaves the cluster whenever it closes, as with `aclose(leave=True)`. Use it for nodes whose
     disks are deleted when they stop. Nodes whose address is in `seeds` ignore it, because a stopped cluster restarts
     from them."""
-    release_locks_on_exit: bool = True
+    release_locks_on_exit: bool = False
     """If True, the locks of a killed process are released before their `ttl` expires, as soon as the cluster detects
     that the process has exited. This happens when the process's node restarts, or when the leader (for a client, its
-    node) observes the exit, which requires the same Linux machine, user and PID namespace. Set it to False if work
-    under a lock can outlive the process, for example in a subprocess: the locks then always wait for their `ttl`."""
+    node) observes the exit, which requires the same Linux machine, user and PID namespace. Set it only if no work
+    under a lock can outlive the process, as a subprocess or a statement in another database does."""
     consistency_checks: bool = True
     """If True, a node whose state is in SQLite compares its rows with the other replicas in the background, using at
     most 3% of a core. If False, this node does not participate. Other divergence checks, such as `state_digest`, are

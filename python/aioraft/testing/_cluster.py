@@ -390,8 +390,8 @@ class Cluster(Generic[R]):
     async def crash(self, number: int) -> None:
         """Stop node `number` as if its process were killed: it keeps only the data that it had fsynced.
 
-        Its calls fail with `FatalError`. Returns when the node has stopped. The process itself continues, so the node's
-        locks are not released immediately, as `Config.release_locks_on_exit` would do after a real kill.
+        Its calls fail with `FatalError`. Returns when the node has stopped. Its locks stay held until their `ttl`
+        expires: use `advance` to skip that time.
         """
         node = self._nodes[self._check_id(number)]
         driver = node._running

@@ -75,9 +75,7 @@ def _run_locked(kind: str, arguments: argparse.Namespace) -> int:
     if "--" in typed and len(arguments.argv) > len(typed[typed.index("--") + 1 :]):
         # In `lock x rm -- -rf`, the `--` may or may not be meant for the command.
         raise CommandError(f"put -- before the command, {arguments.argv[0]}", ExitStatus.USAGE)
-    config = Config(
-        tls=tls_from_arguments(arguments), release_locks_on_exit=False
-    )  # the command can outlive this process
+    config = Config(tls=tls_from_arguments(arguments))
     # This forks, so there must be no other threads yet.
     child = LockedCommand(arguments.argv, arguments.ttl * _GRACE_TTL_FRACTION)
     try:

@@ -141,8 +141,7 @@ HOLDER = """
 import asyncio, sys, aioraft
 
 async def main():
-    config = aioraft.Config(release_locks_on_exit=False)  # as if it ran on another machine
-    client = aioraft.connect(sys.argv[1:], cluster="aioraft.testing", config=config)
+    client = aioraft.connect(sys.argv[1:], cluster="aioraft.testing")
     async with client, client.lock("one", ttl=1) as grant:
         print(grant.token, flush=True)
         await asyncio.get_running_loop().create_future()

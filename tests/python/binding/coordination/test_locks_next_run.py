@@ -32,7 +32,7 @@ async def work(place, holds, may_end):
                 await may_end.wait()
 
 async def main(data_dir):
-    may_end, config = asyncio.Event(), aioraft.Config(close_timeout=0.1)
+    may_end, config = asyncio.Event(), aioraft.Config(close_timeout=0.1, release_locks_on_exit=True)
     async with aioraft.Node(id=3, members={3: "127.0.0.1:0"}, data_dir=data_dir, config=config) as node:
         tasks = []
         for place in (node, await node.groups("rooms", Counter).open("lobby")):
@@ -86,7 +86,7 @@ async def test_the_locks_are_freed_once_their_work_has_ended(tmp_path, what_ends
             await take(places, "a")
 
 
-async def test_a_run_that_has_opted_out_keeps_its_locks_whatever_the_next_run_does(tmp_path):
+async def test_a_run_that_has_not_opted_in_keeps_its_locks_whatever_the_next_run_does(tmp_path):
     async with holder("a", ALONE, tmp_path / "3", release_locks_on_exit=False):
         pass
     async with nodes_of(ALONE, [3], tmp_path) as places:
