@@ -9,17 +9,19 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import copy
+import functools
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, cast
+from typing import Final, Generic, NamedTuple, cast
 
-from ..._binding._codec._values import decoder_of
+from ..._binding._codec._values import decoder, decoder_of, writer
 from ..._binding._errors import MissedMessagesError, RaftError, UnreadableValueError
 from ..._binding._log._log import Log
 from ..._binding._log._subscription_start import SubscriptionStart
 from ..._binding._runtime import runtime
 from ..._binding._runtime._tasks import start_task
 from .._classes._replicated import Replicated
-from .._collections._value_signature import V
+from .._codec._immutable import are_immutable
+from .._collections._value_signature import V, ValueSignature
 from .._log._backend import Call
 from .._log._object_log import ObjectLog
 from .._watching._prefix_index import Prefixes
@@ -34,8 +36,18 @@ _MESSAGE_BYTES: Final = 100
 """What a message counts for beside its stored size."""
 
 
+class EncodedValue(NamedTuple):
+    """A mutable value for several subscribers, each of which decodes its own copy."""
+
+    read: Callable[[bytes], object]
+    data: bytes
+
+
 class Inbox(Generic[V]):
-    """The messages that one subscriber has yet to take. In the place of an unreadable value they have its error."""
+    """The messages that one subscriber has yet to take.
+
+    In the place of a value they may have an `EncodedValue`, or the error for an unreadable one.
+    """
 
     def __init__(self, pattern: str, after: str | None) -> None:
         self.pattern = pattern
@@ -163,7 +175,7 @@ class Feed(Generic[V]):
                 inbox.is_reading = False
                 inbox.wake()
         channel = self._channels.values.get(pattern)
-        messages = [it for it, _ in found]
+        messages = [self._to_share(it) if len(inboxes) > 1 else it for it, _ in found]
         since = None if channel is None else channel.since
         for inbox in inboxes:
             if page is None:
@@ -229,7 +241,10 @@ class Feed(Generic[V]):
         """Add messages to the live inboxes whose patterns match, and detach those that are full."""
         shares: dict[_Channel[V], list[tuple[Message[V], int]]] = {}
         for item in found:
-            for channel in self._channels.matching(item[0].subject + END):
+            channels = self._channels.matching(item[0].subject + END)
+            if len(channels) > 1 or (channels and len(channels[0].inboxes) > 1):
+                item = self._to_share(item[0]), item[1]
+            for channel in channels:
                 shares.setdefault(channel, []).append(item)
         for channel, share in shares.items():
             if channel.since is None:
@@ -247,6 +262,19 @@ class Feed(Generic[V]):
                     )
                     inbox.size_bytes += size_bytes
                     inbox.wake()
+
+    def _to_share(self, message: Message[V]) -> Message[V]:
+        """Return a message for several inboxes. A value that a subscriber could change is encoded again."""
+        value: object = message.value
+        if type(value) is UnreadableValueError or are_immutable((value,)):
+            return message
+        write, read = self._codec
+        return message._replace(value=cast("V", EncodedValue(read, write(value))))
+
+    @functools.cached_property
+    def _codec(self) -> tuple[Callable[[object], bytes], Callable[[bytes], object]]:
+        hint = cast("ValueSignature", self._topic._schema().queries["_page"]).value
+        return writer(hint, keeps_unset=True), decoder(hint)
 
     def _detach(self, inbox: Inbox[V]) -> None:
         """Take a live inbox off the feed. It then catches up by reading pages."""

@@ -31,7 +31,7 @@ _CONTEXT_CHARS_MAX: Final = 1024
 
 
 class Message(NamedTuple, Generic[V]):
-    """A message delivered to a subscriber. Do not change the value: other subscribers share the same object."""
+    """A message delivered to a subscriber. Changing its value does not affect other subscribers."""
 
     value: V
     subject: str

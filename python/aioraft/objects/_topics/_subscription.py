@@ -7,12 +7,12 @@ import contextlib
 import copy
 import weakref
 from collections.abc import AsyncIterator
-from typing import Self
+from typing import Self, cast
 
 from ..._binding._errors import NodeClosedError, ReentrantCallError, UnreadableValueError
 from .._classes._replicated import Replicated
 from .._collections._value_signature import V
-from ._feed import Feed, Inbox
+from ._feed import EncodedValue, Feed, Inbox
 from ._messages import Message
 
 
@@ -67,6 +67,8 @@ class Subscription(AsyncIterator[Message[V]]):
         value: object = message[0]
         if type(value) is UnreadableValueError:
             raise copy.copy(value)
+        if type(value) is EncodedValue:
+            return Message(cast("V", value.read(value.data)), message.subject, message.position, message.context)
         return message
 
     def _change(self) -> asyncio.Future[None]:

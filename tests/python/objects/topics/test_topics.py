@@ -377,3 +377,22 @@ async def test_wrong_calls_are_refused():
         async with Cluster(1, groups={"rooms": Topic[int]}) as cluster:
             with pytest.raises(aioraft.ConfigError, match="aioraft switch"):
                 await (await cluster.groups(1, "rooms").open("a")).state.publish(1)
+
+
+@readers
+async def test_subscribers_never_see_each_others_edits(reader):
+    async with topics(reader, dict[str, list[int]]) as (_, topic, read):
+        live = await begun(read.subscribe("room"), read.subscribe("room"), read.subscribe(prefix="r"))
+        await topic.publish({"seen": []}, "room")
+        late = await begun(read.subscribe("room", after=""), read.subscribe("room", after=""))
+        for subscription in *live, *late:
+            [value] = await take(subscription)
+            assert value == {"seen": []}
+            value["seen"].append(1)
+
+
+async def test_subscribers_share_an_immutable_value():
+    async with topics(kind=tuple[str, int]) as (_, topic, _):
+        one, other = await begun(topic.subscribe(), topic.subscribe())
+        await topic.publish(("bolt", 7))
+        assert (await take(one))[0] is (await take(other))[0]
