@@ -34,13 +34,16 @@ class Collection(Replicated, Generic[V]):
     _value_tables: ClassVar[tuple[str, ...]] = ("_items",)
     """A row of these is a value, or a pair that ends with one."""
     _unlisted: ClassVar[tuple[str, ...]] = ("_rewrite",)
+    _aioraft_keeps_unset: ClassVar[bool] = False
+    """Whether models keep their `model_fields_set`. Only messages do: values that are compared or overwritten must be
+    encoded alike if they are equal."""
 
     @classmethod
     def _signature_of(
         cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
     ) -> Signature:
         if function.__module__.startswith("aioraft.objects."):
-            return ValueSignature(function, known, what, is_command=is_command)
+            return ValueSignature(function, known, what, is_command=is_command, keeps_unset=cls._aioraft_keeps_unset)
         return Signature(function, known, what, raises)
 
     def __repr__(self) -> str:

@@ -27,7 +27,7 @@ from .._classes._signature import Signature
 from .._evolution._convert._opaque_values import unreadable_error
 from .._evolution._convert._schema_history import unpack_history
 from .._evolution._convert._schema_prefix import has_prefix, split_prefix
-from .._evolution._convert._translation import Misfit
+from .._evolution._convert._translation import Misfit, Mode
 from .._evolution._describe._error_hints import WHOLE_VALUE
 from .._evolution._describe._key_types import has_members
 from .._watching._waiting import Update
@@ -80,7 +80,10 @@ def fills(name: str, make: Callable[[], object], *, is_result: bool = False) -> 
 class ValueSignature(Signature):
     """The `Signature` of a ready-made object's method. It also opens envelopes, and runs the migrations they need."""
 
-    def __init__(self, function: Callable[..., Any], known: Mapping[Any, Any], what: str, *, is_command: bool) -> None:
+    def __init__(
+        self, function: Callable[..., Any], known: Mapping[Any, Any], what: str, *, is_command: bool, keeps_unset: bool
+    ) -> None:
+        """With `keeps_unset`, the models among the values keep their `model_fields_set`."""
         # Where replicas decode values, this ValueError refuses one. Clients must not get it as a `RemoteError`.
         super().__init__(function, known, what, check_raises(msgspec().ValidationError))
         hints = hints_of(function, what)
@@ -89,6 +92,7 @@ class ValueSignature(Signature):
         self.returns_values = has_values(hints["return"])
         self._encoded_hints = {name: _encoded(hint, known) for name, hint in hints.items()}
         self._is_command = is_command
+        self._mode = Mode.KEEPS_UNSET if keeps_unset else Mode.PLAIN
         self.ttl_at = [*self.hints].index("ttl") if "ttl" in self.hints else None
         self.seconds_at = [at for at, name in enumerate(self.hints) if hints[name] is float]
         if (count := getattr(function, "_former_count", None)) is not None:
@@ -106,7 +110,7 @@ class ValueSignature(Signature):
             split_keys = decoder(_encoded(hints["return"], {**known, K: Any}))
             self.read = functools.partial(self._read_with_members, key, split_keys)
         if self.takes_values:
-            self._validate_and_write = argument_writer(self.arguments, roles, keeps_unset=False)
+            self._validate_and_write = argument_writer(self.arguments, roles, keeps_unset=keeps_unset)
             if any(it.style for it in schema.walk()):
                 self._check_written = mirrored_check(schema_of(self.arguments), self.check)
             elif self.value is float or not any(self.value is it for it in (Any, raw(), *PLAIN)):
@@ -173,7 +177,7 @@ class ValueSignature(Signature):
                     return read(stored)
                 if self.value is Any:
                     return read(history.translation(writers, envelope.reader).of(stored))
-                return read(history.migrating(writers, envelope.reader, schema_of(self.value)).of(stored))
+                return read(history.migrating(writers, envelope.reader, schema_of(self.value), self._mode).of(stored))
             except ValueError as problem:
                 unread[key] = builtin(stored)
                 if not errors:

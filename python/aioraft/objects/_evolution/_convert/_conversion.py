@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ...._binding._codec._composite_decoding import Reading
-from ...._binding._codec._lowering import revealing_encoder, unchanged
+from ...._binding._codec._lowering import unchanged
 from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Origin, Schema, is_labelled, schema_of
 from ...._binding._codec._type_hints import Field
 from ...._binding._codec._values import builtin, checked_decoder, encoder, writer
@@ -33,7 +33,16 @@ from .._describe._type_traits import declared_fields, traits_in
 from ._migration_call import MigrationCall
 from ._migration_function_runner import MigrationRunner
 from ._old_fields_in_migrations import unlist_old_fields, with_fields_of_subclass, with_old_fields
-from ._value_traversal import Converter, by_member, first_position, is_map, over_parts, over_records, without
+from ._value_traversal import (
+    Converter,
+    by_member,
+    first_position,
+    is_map,
+    over_parts,
+    over_records,
+    unset_keys,
+    without,
+)
 
 
 class Conversion:
@@ -250,7 +259,7 @@ class Conversion:
             if not is_map(value):
                 return value
             if UNSET_KEY in stored:
-                value[UNSET_KEY] = _unset_keys(value, stored, new)
+                value[UNSET_KEY] = unset_keys(value, stored, new)
             if TAG in stored:  # it is in a union. The function's own tag wins, since it may return another member.
                 value = {TAG: new.name} | value
             if is_outermost:
@@ -422,19 +431,6 @@ def _with_trivial_origins(schema: Schema) -> Schema:
         if record.is_record:
             record.origins = {key: Origin(key, None, part) for key, part in record.parts.items()}
     return copy
-
-
-def _unset_keys(migrated: Any, stored: Mapping[str, Any], model: Schema) -> list[str]:
-    """Return the fields of a migrated model that stay out of its `model_fields_set`: those that still have defaults."""
-    unset = list[str]()
-    for field in model.fields:
-        if field.default is None or field.is_fresh:
-            continue
-        # A field that the stored value lacks may be an unset one under a new name.
-        may_be_unset = field.key in stored[UNSET_KEY] or field.key not in stored
-        if may_be_unset and encoder()(migrated.get(field.key)) == revealing_encoder()(field.default()):
-            unset.append(field.key)
-    return unset
 
 
 def _row_with_declared_fields(row: list[Any], old: Schema, new: Schema, added: dict[str, bytes], gone: set[str]) -> Any:

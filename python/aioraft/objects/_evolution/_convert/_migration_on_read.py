@@ -22,7 +22,7 @@ from ._migration_call import MigrationCall
 from ._migration_function_runner import MigrationRunner
 from ._old_fields_in_migrations import unlist_old_fields, with_fields_of_subclass, with_old_fields, with_present_keys
 from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation, values_of
-from ._value_traversal import Converter, fields_in, is_map, over_records, without
+from ._value_traversal import Converter, fields_in, is_map, over_records, unset_keys, without
 
 
 class Migrating(Translation):
@@ -114,6 +114,10 @@ class Migrating(Translation):
 
         return translate_with_old_fields
 
+    def _may_be_model(self, record: Schema) -> bool:
+        """Whether this build has a model of that name. A migration must not find `UNSET_KEY` in any other record."""
+        return any(part.name == record.name and part.style == "model" for part in self._local_parts.values())
+
     def _plan_lost_field(self, old: Schema) -> Converter:
         """Plan for a field that this build's record lacks.
 
@@ -153,11 +157,17 @@ class Migrating(Translation):
         is_outermost = not any(new in inner.walk() for outer in migrated_types for inner in outer.parts.values())
         chain = _MigrationChain(self._runner, old, expected, new, local, last_schemas, is_outermost=is_outermost)
 
+        keeps_unset = Mode.KEEPS_UNSET in self._mode and local.style == "model"
+
         def migrate(value: Any) -> Any:
+            stored = prepare(value)
             try:
-                return chain.run(prepare(value))
+                result = chain.run(stored)
             except TypeChanged as error:
                 raise Misfit(str(error), local.name) from error.__cause__
+            if keeps_unset and is_map(stored) and is_map(result):
+                result[UNSET_KEY] = unset_keys(result, stored, local)
+            return result
 
         return migrate
 

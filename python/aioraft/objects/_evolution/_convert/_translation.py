@@ -73,6 +73,8 @@ class Mode(enum.Flag):
     """For a reader of unknown schema: unknown fields stay unless removed, and a renamed one also has its first name."""
     LOSSLESS = enum.auto()
     """A field that the other schema lacks is refused, unless it has its default."""
+    KEEPS_UNSET = enum.auto()
+    """A model keeps its unset fields, and those that its writer lacks are unset too. No entry depends on this."""
 
 
 class Translation:
@@ -130,7 +132,7 @@ class Translation:
         if new.kind in ("Any", "other"):  # it takes every value, or its class decides
             return unchanged
         # The other modes change even a value that has the reader's own schema.
-        if self._mode in (Mode.PLAIN, Mode.LOSSLESS) and schema_digest(old) == schema_digest(new):
+        if self._mode in (Mode.PLAIN, Mode.LOSSLESS, Mode.KEEPS_UNSET) and schema_digest(old) == schema_digest(new):
             return unchanged
         if old.kind in ("Any", "other"):
             return self._plan_untyped(new, place)
@@ -276,6 +278,7 @@ class Translation:
                 (origin.first_key, key) for key, origin in new.origins.items() if origin.first_key not in new.parts
             ]
         refuses_rest = Mode.LOSSLESS in self._mode and not keeps_rest
+        keeps_unset = Mode.KEEPS_UNSET in self._mode and self._may_be_model(new)
 
         def translate(value: Any) -> Any:
             stored, result = fields_in(old, value), dict[str, Any]()
@@ -291,9 +294,17 @@ class Translation:
             if keeps_rest:
                 result |= {key: item for key, item in stored.items() if key not in accounted_for}
                 result |= {first_key: result[key] for first_key, key in first_keys if key in result}
+            if keeps_unset:
+                given = stored.keys() - stored.get(UNSET_KEY, ())
+                if unset := [key for key, stored_key, _, _ in fields if stored_key not in given]:
+                    result[UNSET_KEY] = unset
             return record_of(new, result)
 
         return translate
+
+    def _may_be_model(self, record: Schema) -> bool:
+        """Whether a record may get `UNSET_KEY`. A stored schema does not show a model, but other classes ignore it."""
+        return record.kind == "record" and record.traits.get("unknown") != "refused"
 
     def _refuse_possible_rename(self, old: Schema, new: Schema) -> Converter | None:
         """Return a refusing converter if one release has dropped a field of `old`, and added one of `new`.

@@ -5,10 +5,10 @@ A value of an unexpected form is passed on as it is: the decoder that gets it in
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Mapping, Set
 from typing import Any, Final, TypeAlias
 
-from ...._binding._codec._lowering import as_key, unchanged
+from ...._binding._codec._lowering import as_key, encoder, revealing_encoder, unchanged
 from ...._binding._codec._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
 from .._describe._schema_pairing import CONTAINER_ENCODINGS
 
@@ -62,6 +62,19 @@ def record_of(record: Schema, fields: dict[str, Any]) -> Any:
         tag_key, class_name = record.detail["tag"]
         fields = {tag_key: class_name} | fields
     return fields if record.kind == "record" else [*fields.values()]
+
+
+def unset_keys(migrated: Any, stored: Mapping[str, Any], model: Schema) -> list[str]:
+    """Return the fields of a migrated model that stay out of its `model_fields_set`: those that still have defaults."""
+    unset = list[str]()
+    for field in model.fields:
+        if field.default is None or field.is_fresh:
+            continue
+        # A field that the stored value lacks may be an unset one under a new name.
+        may_be_unset = field.key in stored.get(UNSET_KEY, ()) or field.key not in stored
+        if may_be_unset and encoder()(migrated.get(field.key)) == revealing_encoder()(field.default()):
+            unset.append(field.key)
+    return unset
 
 
 def first_position(schema: Schema) -> int:

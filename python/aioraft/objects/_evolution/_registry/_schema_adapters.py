@@ -10,10 +10,10 @@ import contextlib
 import functools
 import inspect
 from collections.abc import Callable, Sequence
-from typing import Any, Union, cast
+from typing import Any, Final, Union, cast
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._schemas import Schema
+from ...._binding._codec._schemas import UNSET_KEY, Schema
 from ...._binding._codec._values import builtin, decoder, encoder, raw, trusting_writer
 from ...._binding._wire._outcomes import ENVELOPE, Encoded, Envelope
 from ..._classes._replicated import ClassSchema
@@ -30,6 +30,8 @@ from .._convert._translation import Misfit, Mode, NeedsReadersCode
 from .._describe._error_hints import WHOLE_VALUE
 from .._describe._losses import SCALARS, losses
 from ._declarations import declaration_of
+
+_UNSET_BYTES: Final = UNSET_KEY.encode()
 
 
 class SchemaAdapter:
@@ -53,6 +55,10 @@ class SchemaAdapter:
         self.history = history
         self.number = number
         self.prefix = prefix_of((number,))
+        self._has_unset: bool = getattr(replica_class_schema.cls, "_aioraft_keeps_unset", False)
+        """Whether stored models may list their unset fields."""
+        if self._has_unset and self.is_typed:
+            self.mode = Mode.KEEPS_UNSET
         local = None if local_class_schema is None else declaration_of(local_class_schema)
         has_callers_schema = local is not None and local.fingerprint == history.revisions[number].fingerprint
         self._local_class_schema = local_class_schema if has_callers_schema else None
@@ -108,6 +114,11 @@ class UntypedAdapter(SchemaAdapter):
 
     def to_stored(self, data: bytes) -> bytes:
         return self.prefix + self._canonical(self.number, data)
+
+    def to_caller(self, stored: bytes) -> bytes:
+        """Return a stored value without the lists of unset fields, which builtin types would show as a field."""
+        data = super().to_caller(stored)
+        return self._canonical(self.number, data) if self._has_unset and _UNSET_BYTES in data else data
 
     def check(self, data: bytes) -> None:
         problem = self._why_unfit(self.number, data)
