@@ -20,7 +20,7 @@ _FORMER_MODULES = {
     "_cluster._workers": "_roaming _worker",
     "_codec": "_conversion _determinism _merging _migrations _translation",
     "_log": "_claims _commits _fences _leadership",
-    "_replica": "_compared_machine _draft _lookup _lost_changes _objects",
+    "_replica": "_compared_machine _draft _lookup _objects",
     "_replica._contents": "_lookup",
     "_replica._drafts": "_draft",
     "_transactions": "_attempt _handlers _transaction _using",
@@ -28,7 +28,6 @@ _FORMER_MODULES = {
     "coordination": "_drop_in _election _holders _lock _presence _shards _timer",
     "objects": "_conversion _deadlines _jobs _messages _objects _queue _table _values _waiting _watch",
     "raw": "_config _enums",
-    "testing": "_lost_changes",
 }
 
 # The present modules of the private exceptions among their classes. All others are found by their public names.
@@ -43,7 +42,6 @@ _PRIVATE_ERRORS = {
     "HandlerError": "_binding._background._supervisor",
     "LockLostTimeoutError": "_binding._coordination._drop_in",
     "LosesField": "objects._evolution._convert._translation",
-    "LostChange": "objects._replica._lost_changes",
     "Misfit": "objects._evolution._convert._translation",
     "NoSuchStateError": "objects._replica._drafts._draft",
     "ObjectGoneError": "objects._evolution._registry._lookup",

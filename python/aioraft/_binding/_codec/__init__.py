@@ -9,6 +9,8 @@ The binding needs this for the results and exceptions that a node sends to a cli
 | `_schemas` | describes the structure of a type |
 | `_lowering` | converts values into ones that msgspec can encode |
 | `_validation` | checks the arguments of a call while it lowers them |
+| `_subclasses` | finds instances of subclasses, and what they would lose as the declared class |
+| `_untyped` | refuses values that would change where no type is declared |
 | `_composite_decoding` | decodes the types that msgspec cannot, part by part |
 | `_model_decoding` | decodes most of those types faster, in one pass of msgspec |
 | `_record_construction` | creates record instances from their decoded fields |

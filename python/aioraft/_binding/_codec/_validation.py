@@ -27,7 +27,9 @@ from ._composite_decoding import Reading, at_step, placed
 from ._lowering import Lower, Lowering, classes_of, encoder, unchanged
 from ._record_construction import bare_maker
 from ._schemas import TAG, UNSET_KEY, VALUE_KEY, Schema, is_labelled
+from ._subclasses import loss_of_subclass
 from ._type_hints import field_names, hook_of, style_of
+from ._untyped import check_items, check_untyped, is_untyped
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -75,6 +77,8 @@ class Validation(Lowering):
         """Return the lowerer for a type. It first checks an enum's class, or runs the type's pydantic validator."""
         if schema.kind == "enum":
             return functools.partial(_check_enum, schema)
+        if schema.kind == "Any" and self._must_come_back(schema):
+            return check_untyped
         if not self._has_validator(schema):
             return super().of(schema)
         try:
@@ -116,8 +120,24 @@ class Validation(Lowering):
             bool(schema.style)
             or schema.kind == "enum"
             or self._has_validator(schema)
+            or self._must_come_back(schema)
             or super()._needs_lowering(schema)
         )
+
+    def _must_come_back(self, schema: Schema) -> bool:
+        """Whether the values of this type are stored without a declared type, and so must be read back as they are."""
+        return is_untyped(schema) and self._roles.get(schema) is None
+
+    def _list_lowerer(self, schema: Schema) -> Lower:
+        """Return the lowerer for a list, a set, or a tuple of any length, which checks the items of an untyped one."""
+        lower = super()._list_lowerer(schema)
+        if not self._must_come_back(schema):
+            return lower
+        return (lambda value: lower(check_items(value))) if schema.is_set else check_items
+
+    def _dict_lowerer(self, schema: Schema) -> Lower:
+        """Return the lowerer for a dict, which checks the keys and values of an untyped one."""
+        return check_items if self._must_come_back(schema) else super()._dict_lowerer(schema)
 
     def _part_lowerer(self, schema: Schema, key: str) -> Lower:
         """Return the lowerer for the field or item type under `key`, whose errors name that field or position."""
@@ -305,17 +325,17 @@ def _check_enum(schema: Schema, value: Any) -> Any:
 
 def _check_instance(schema: Schema, value: Any) -> None:
     """Raise ValueError unless `value` is an instance of the record's class that can be stored without
-    losing a field.
+    losing a field or its behavior.
     """
     cls = value.__class__
     if not issubclass(cls, classes_of(schema)):
         raise ValueError(f"Expected `{schema}`, got `{cls.__name__}`")
+    if cls is not schema.cls and (loss := loss_of_subclass(schema, cls)) is not None:
+        raise ValueError(loss)
     declared = field_names(schema.cls)
-    extra = getattr(value, "__pydantic_extra__", None) or ()
-    for name in (*field_names(cls), *(() if schema.has_extra else extra)):
-        if name not in declared:
-            raise ValueError(f"{cls.__name__}.{name} would be lost in `{schema}`: declare `{schema} | {cls.__name__}`")
-    for key in extra:
+    for key in getattr(value, "__pydantic_extra__", None) or ():
+        if not schema.has_extra and key not in declared:
+            raise ValueError(f"{cls.__name__}.{key} would be lost in `{schema}`: declare `{schema} | {cls.__name__}`")
         if key in declared or key in _RESERVED_KEYS:
             raise ValueError(f"the extra key `{key}` of {schema} is the name of a field, or reserved: remove it")
 

@@ -13,7 +13,7 @@
 | `_blocking` | the types of blocking commands and queries |
 | `_help_and_mock_support` | what `inspect`, `help` and mocks see of a method |
 | `_object_repr` | the `repr` of ready-made objects |
-| `_round_trip_warnings` | warns of values that will be read back changed |
+| `_round_trip_warnings` | warns of records that will be read back changed |
 | `_key_type_warnings` | warns of key types that cannot be stored |
 | `_stale_read_guard` | makes fields raise in a process that has no replica |
 """

@@ -20,6 +20,7 @@ class Method:
         "declared_version",
         "growth",
         "has_defect",
+        "has_edits",
         "head",
         "is_gated",
         "is_registered",
@@ -59,6 +60,8 @@ class Method:
         """Whether each call must pass `check_overwrites`, since some stored values could not keep a field."""
         self.has_defect = False
         """Whether it has raised an exception that was logged as a defect of aioraft."""
+        self.has_edits = target._schema().has_editable_tables
+        """Whether it must run by `run_command`, which stores the values that it changes in place."""
         self.signature = signature
         self.is_gated = is_gated(signature.function) or (signature.is_gated_if_decoded and not is_registered)
         self.head = command_header(target._name, command, self.version)

@@ -28,7 +28,9 @@ from typing import (
     overload,
 )
 
+from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._type_hints import fill_in, hints_of, parameters
+from ..._binding._codec._untyped import UNDECLARED
 from ..._binding._codec._values import check_encodable, decoder, plain_types, raw, writer
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout
 from ..._binding._coordination._calls import CoordinationCalls
@@ -46,7 +48,7 @@ from .._evolution._convert._unknown_fields import UnknownFields
 from .._log._backend import Backend, Call, backend_of
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
-from .._tables._table import Table, frozen_state_error
+from .._tables._table import Table, frozen_state_error, may_change_in_place
 from .._wire._headers import ObjectCommand, command_header
 from ._key_type_warnings import warn_of_set_elements, warn_of_table_keys
 from ._keyed_and_fenced_commands import Guards, call_guarded, call_in_steps
@@ -609,6 +611,10 @@ class Attributes:
                 if float in plain_types(hint) and int not in plain_types(hint):
                     self._floats.add(name)
         self.members = members_of(cls)
+        self.has_editable_tables = any(
+            self.is_own(name) and may_change_in_place(it) for name, it in self.tables.items()
+        )
+        """Whether its commands and `wake` need `Edits`."""
 
     def is_method(self, name: str) -> bool:
         """Whether this is a public method, which a test may replace on one object."""
@@ -728,6 +734,23 @@ class ClassSchema(Attributes):
         }
         """The commands that an announcement lists."""
         self.round_trip_warnings = RoundTripWarnings(kind, self.commands)
+        if open_parameters := _open_parameters(kind):
+            for versions in self.commands.values():
+                for signature in versions.values():
+                    signature.refuse_untyped_changes(known | dict.fromkeys(open_parameters, UNDECLARED))
+
+
+def _open_parameters(kind: Any) -> list[Any]:
+    """Return the type parameters of a class and its bases for which no type is given, not even `Any`."""
+    if typing.get_origin(kind) is not None:
+        return []
+    own = getattr(kind, "__parameters__", ())
+    if own:
+        # A base may call a parameter by another name, so all those count that depend on the class's own.
+        given = parameters(kind[tuple(UNDECLARED for _ in own)])
+        return [it for it, hint in given.items() if hint == UNDECLARED and not schema_of(fill_in(it, {})).style]
+    bases: tuple[Any, ...] = vars(kind).get("__orig_bases__", kind.__bases__)
+    return [parameter for base in bases for parameter in _open_parameters(base)]
 
 
 def _has_default(cls: type, name: str) -> bool:

@@ -1,12 +1,11 @@
-"""Warns of an argument that will not come back as it was put. Only the first value of each class is tried."""
+"""Warns of a record that will not come back as it was put. Only the first value of each class is tried."""
 
 from __future__ import annotations
 
 import functools
-import itertools
 import typing
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._type_hints import fill_in, hints_of, parameters, style_of
@@ -17,18 +16,13 @@ from ._signature import Signature
 
 _Check: TypeAlias = Callable[[Any], None]
 
-_ITEMS_MAX: Final = 24
-_INSPECTIONS_MAX: Final = 1000
-"""Inspecting the items of a container takes microseconds, which a busy program must not pay for ever."""
-
 
 class RoundTripWarnings:
     """The round-trip checks for the commands of one class of objects, with its type parameters."""
 
     def __init__(self, kind: Any, commands: Mapping[str, Mapping[int, Signature]]) -> None:
         self._known = parameters(kind)
-        self._untyped = _untyped_class(kind)
-        self._tried: dict[tuple[str, bool], set[object]] = {}
+        self._tried: dict[str, set[object]] = {}
         """For each declared type of keys or values, the classes that have been tried as it."""
         self.arguments = {
             name: found for name, versions in commands.items() if (found := self._arguments_of(versions[max(versions)]))
@@ -50,56 +44,33 @@ class RoundTripWarnings:
         return [
             (position, name, check)
             for position, name in enumerate(signature.hints)
-            if name not in looked_up
-            and (check := self._check_for(hints.get(name, Any), signature.what, is_key=name == "key")) is not None
+            if name not in looked_up and (check := self._check_for(hints.get(name, Any), signature.what)) is not None
         ]
 
-    def _check_for(self, written: Any, what: str, *, is_key: bool) -> _Check | None:
+    def _check_for(self, written: Any, what: str) -> _Check | None:
         """Return the check for an argument, or None if it needs none. `written` still has its type variables."""
-        if (origin := typing.get_origin(written)) in (list, dict):  # as for `update`: each item counts as a put
-            checks = [
-                self._check_for(it, what, is_key=origin is dict and at == 0)
-                for at, it in enumerate(typing.get_args(written))
-            ]
+        if typing.get_origin(written) in (list, dict):  # as for `update`: each item counts as a put
+            checks = [self._check_for(it, what) for it in typing.get_args(written)]
             return functools.partial(_check_items, checks) if any(checks) else None
         hint = fill_in(written, self._known)
-        untyped = self._untyped if _has_variable(written) else None
-        if untyped is None and not any(it.style for it in schema_of(hint).walk()):
+        if not any(it.style for it in schema_of(hint).walk()):
             return None
-        tried = self._tried.setdefault((repr(hint), is_key), {type(None)})
-        inspections = itertools.repeat(1, _INSPECTIONS_MAX)
+        tried = self._tried.setdefault(repr(hint), {type(None)})
 
         def check(value: Any) -> None:
             if (kind := value.__class__) in tried or (kind in CONTAINERS and not value):
                 return
-            sort = (
-                _class_fingerprint(value)
-                if untyped is not None and kind in (dict, list) and next(inspections, 0)
-                else kind
-            )
-            if sort in tried:
-                return
             try:
-                sample = {value: None} if is_key and hint is Any else value  # as a key, a tuple stays a tuple
-                change = change_of(sample, hint, is_declared=untyped is None)
+                change = change_of(value, hint)
             except Exception:
-                if untyped is not None or style_of(kind):  # the call refuses it, so the next value is the first
+                if style_of(kind):  # the call refuses it, so the next value is the first
                     return
                 change = None  # builtin types that only the call's validators can convert
             if change is not None:
-                warn_of_usage(f"{what}: {change.text}. {_advice(change, untyped)}")
-            tried.add(sort)  # only now: as an error, the warning refuses each such call
+                warn_of_usage(f"{what}: {change.text}. {_advice(change)}")
+            tried.add(kind)  # only now: as an error, the warning refuses each such call
 
         return check
-
-
-def _class_fingerprint(container: Any) -> object:
-    """Return the class of a container, and those of its first items.
-
-    Without a declared type, one dict says nothing about the next, which may be for another object.
-    """
-    items = itertools.chain.from_iterable(container.items()) if container.__class__ is dict else container
-    return container.__class__, frozenset(map(type, itertools.islice(items, _ITEMS_MAX)))
 
 
 def _check_items(checks: list[_Check | None], items: Any) -> None:
@@ -111,29 +82,8 @@ def _check_items(checks: list[_Check | None], items: Any) -> None:
                     check(item)
 
 
-def _has_variable(hint: Any) -> bool:
-    return isinstance(hint, TypeVar) or any(map(_has_variable, typing.get_args(hint)))
-
-
-def _untyped_class(kind: Any) -> Any:
-    """Return the class, or its base, to whose type parameters the application has given nothing, not even `Any`."""
-    if typing.get_origin(kind) is not None:
-        return None
-    if getattr(kind, "__parameters__", ()):
-        return kind
-    bases: tuple[Any, ...] = kind.__dict__.get("__orig_bases__", kind.__bases__)
-    return next((found for base in bases if (found := _untyped_class(base)) is not None), None)
-
-
-def _advice(change: Change, untyped: Any) -> str:
+def _advice(change: Change) -> str:
     """Return the sentence of the warning that says how to avoid the change."""
-    if untyped is not None:
-        name = untyped.__name__
-        anything = ", ".join("Any" for _ in untyped.__parameters__)
-        return (
-            f"Specify the type where the object is created, as in {name}[...](): a variable annotation is not visible "
-            f"to the object. If you want builtin types back, write {name}[{anything}]()"
-        )
     if change.is_stored:
         return "Declare the type that the field really has, or convert its value to the declared one"
     return (

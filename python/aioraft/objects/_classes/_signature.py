@@ -10,10 +10,11 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
+from ..._binding._codec._lowering import unchanged
 from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._type_hints import fill_in, hints_of
 from ..._binding._codec._utc_offsets import ZONED
-from ..._binding._codec._validation import roles_of
+from ..._binding._codec._validation import Validation, roles_of
 from ..._binding._codec._values import (
     ARGUMENT_LEVELS_MAX,
     argument_writer,
@@ -185,6 +186,24 @@ class Signature:
             self._encode_result if self._needs_its_type or result.has_datetimes else self.copy
         )
         """Copies a result that a client may get, as `copy` does. It may return an `Encoded`."""
+
+    def refuse_untyped_changes(self, known: Mapping[Any, Any]) -> None:
+        """Refuse arguments that would be read back as other values. `known` has `UNDECLARED` for some parameters."""
+        written = hints_of(self.function, self.what)
+        filled = [fill_in(written.get(name, Any), dict(known)) for name in self._names]
+        hints = tuple(Any if hint == self.hints[name] else hint for name, hint in zip(self._names, filled, strict=True))
+        schema = schema_of(types.GenericAlias(tuple, hints))
+        validation = Validation(schema, [*map(roles_of(self.function).get, self._names)], keeps_unset=False)
+        check = validation.of(schema)
+        write = self._validate_and_write
+
+        def write_and_check(args: Any) -> bytes:
+            data = write(args)  # first, because it limits the depth
+            check(args)
+            return data
+
+        if check is not unchanged:
+            self._validate_and_write = write_and_check
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode the arguments of a call; raises TypeError if the method does not take them."""

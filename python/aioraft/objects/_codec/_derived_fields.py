@@ -71,6 +71,10 @@ class Deriver:
             del self._origins[next(iter(self._origins))]
         return self._origins.setdefault(id(value), (value, row))[1]
 
+    def refers_to(self, value: object) -> bool:
+        """Whether `origin` holds a reference to this object."""
+        return id(value) in self._origins
+
     def derive(self, data: bytes, origin: bytes | None = None, *, is_former: bool = False) -> bytes:
         """Update the derived fields of a row.
 

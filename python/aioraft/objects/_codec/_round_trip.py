@@ -39,12 +39,12 @@ class _Part(NamedTuple):
     is_stored: bool = True
 
 
-def change_of(value: object, hint: Any, *, is_declared: bool) -> Change | None:
+def change_of(value: object, hint: Any) -> Change | None:
     """Return the first change that the type `hint` does not ask for. Raises what the codec raises.
 
     A declared type asks for its conversions, as of a dict into a model, and `Any` for builtin types.
     """
-    parts = [_Part(value, decoder(hint)(writer(hint)(value)), schema_of(hint) if is_declared else None)]
+    parts = [_Part(value, decoder(hint)(writer(hint)(value)), schema_of(hint))]
     seen = set[tuple[int, int]]()  # an attribute may refer to a field, or to an outer record
     for part in parts:
         put, back, schema, attribute, is_stored = part

@@ -11,7 +11,7 @@
 | `_drafts` | shows an object in a past state, or after steps that are only tried |
 | `_serving` | answers clients and operators |
 | `_checks` | computes digests of the state, and logs bugs in ready-made commands |
-| `_lost_changes` | finds, in tests, the commands that change a value and do not store it |
+| `_edits` | stores the values of tables that a command has changed in place |
 | `_snapshot_codec` | takes and restores snapshots |
 | `_staged_snapshot` | reads a snapshot in short steps, before it is installed |
 | `_snapshot_mismatch` | defines the errors for a snapshot that this build cannot restore |

@@ -11,7 +11,7 @@ from typing import Final
 
 from ..._binding._errors import FatalError
 from ..._binding._log._route import Route
-from ..._binding._replica._applier import Applier, Collector, begin_test_checks
+from ..._binding._replica._applier import Applier, Collector
 from ..._binding._replica._checks._apply_failures import ApplyFailures
 from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._restart_replay_check import ReplayCheck
@@ -26,7 +26,6 @@ from .._evolution._rollout._compatibility import CompatibilityCheck
 from .._evolution._rollout._rollout import Rollout
 from .._tables._large_results import Listing
 from ._local_backend import LocalBackend
-from ._lost_changes import find_lost_changes
 from ._objects import Objects
 from ._serving._row_browsing import describe_object
 
@@ -167,9 +166,4 @@ def _add_builds(collector: Collector, group_kind: str | None, rollout: Rollout) 
             rows.append(ListedBuild(node=node, group_kind=group_kind, build=build, objects=digests))
 
 
-def _begin_test_checks(objects: Objects) -> None:
-    objects._aioraft_wrap_command = find_lost_changes
-
-
 make_applier.register(Objects, ObjectsApplier)
-begin_test_checks.register(Objects, _begin_test_checks)

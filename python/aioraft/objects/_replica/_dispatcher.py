@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import types
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
@@ -19,6 +20,7 @@ from .._ready_made_bases import ready_made_methods
 from .._wire._headers import split_header
 from .._wire._transactions import Decision, Receipt
 from ._change_journal import Trail
+from ._edits import run_command
 
 Step: TypeAlias = "tuple[Method, Sequence[Any]]"
 """A command, and its decoded arguments."""
@@ -110,6 +112,8 @@ class Dispatcher:
         if method.is_registered and method.command in method.target._unlisted and not method.command.startswith("_"):
             method.target._record_feature(method.command)
         call: Callable[..., Any] = types.MethodType(signature.function, method.target)
+        if method.has_edits:
+            call = functools.partial(run_command, signature.function, method.target)
         reply: object = signature.reply
         if method.command in _STEPWISE and method.command in ready_made_methods(type(method.target)):
             call, reply = getattr(method.target, _STEPWISE[method.command]), IN_STEPS

@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from itertools import islice
-from typing import Any, Final, Literal, TypeAlias, TypeVar
+from typing import Any, Final, Literal, TypeAlias, TypeVar, cast
 
 from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._utc_offsets import in_utc, row_number
@@ -56,6 +56,11 @@ def frozen_state_error(what: str) -> ConfigError:
     )
 
 
+def may_change_in_place(hint: Any) -> bool:
+    """Whether the values of a type may be containers or records."""
+    return any(it.parts or it.style or it.cls in (Any, bytearray) for it in schema_of(hint).members)
+
+
 class Table(MutableMapping[K, V]):
     """A dictionary whose snapshot takes no time on the event loop, however many keys it has.
 
@@ -66,8 +71,9 @@ class Table(MutableMapping[K, V]):
         prices: Table[str, float]
     ```
 
-    Keys are strings or integers, kept in insertion order. Values are stored encoded, and each `table[key]` returns a
-    new copy: to change a list in a table, change the copy and assign it again.
+    Keys are strings or integers, kept in insertion order. Values are stored encoded. A command may change one in place,
+    as in `table[key].append(item)`. That is stored when the command returns, unless it has returned that value, or has
+    assigned it elsewhere. Outside of commands, each read returns a new copy.
     """
 
     __slots__ = (
@@ -76,6 +82,7 @@ class Table(MutableMapping[K, V]):
         "_has_floats",
         "_hint",
         "_home",
+        "_is_editable",
         "_is_list",
         "_is_undoable",
         "_keys_version",
@@ -105,6 +112,8 @@ class Table(MutableMapping[K, V]):
         self._originals: UnknownFields | None = None
         self._deriver: Deriver | None = None
         self._has_floats = self._is_list = False
+        self._is_editable = False
+        """Whether a command's changes to its values are stored without an assignment."""
         self._utc_digest: UtcDigest | UtcListDigest | None = None
         """Set if the values have datetimes."""
         self._keys_version = 0  # counts additions and removals of keys
@@ -113,6 +122,14 @@ class Table(MutableMapping[K, V]):
         data = self._rows.get(key)
         if data is None:
             raise KeyError(key)
+        if self._is_editable and (edits := self._home._progress.edits) is not None:
+            return cast("V", edits.read(self, key, data))
+        if self._deriver is None and self._originals is None:
+            return self._read(data)
+        return self._decode(key, data)
+
+    def _decode(self, key: K, data: bytes) -> V:
+        """Decode the row of a key, and record where the value came from, in case a command writes it back."""
         value = self._read(data)
         if self._deriver is not None and not self._home._aioraft_is_frozen:
             self._deriver.origin(self._home._progress.entry, value, data)
@@ -126,6 +143,8 @@ class Table(MutableMapping[K, V]):
         data = self._encode(value) if self._has_floats and type(value) is not float else self._write(value)
         if self._home._aioraft_is_frozen:
             raise frozen_state_error("a Table")
+        if self._is_editable and (edits := self._home._progress.edits) is not None:
+            edits.on_assign(self, key, value, data)
         if self._deriver is not None:
             data = self._deriver.derive(
                 data, self._deriver.origin(self._home._progress.entry, value, self._rows.get(key))
@@ -152,6 +171,8 @@ class Table(MutableMapping[K, V]):
         if not self._rows.remove(key):
             raise KeyError(key)
         self._keys_version += 1
+        if self._is_editable and (edits := self._home._progress.edits) is not None:
+            edits.on_remove(self, key)
 
     def __contains__(self, key: object) -> bool:
         return self._rows.has(key)
@@ -173,6 +194,16 @@ class Table(MutableMapping[K, V]):
         self._rows, self._originals = self._rows_to_change("clear", None).emptied(), None
         if self._utc_digest is not None:
             self._utc_digest = self._new_utc_digest()
+        if self._is_editable and (edits := self._home._progress.edits) is not None:
+            edits.on_clear(self)
+
+    def setdefault(self, key: K, default: Any = None) -> V:
+        """Return the value of a key, after storing `default` if it is missing."""
+        if key in self:
+            return self[key]
+        self[key] = default
+        # The command changes the table's own object, like that of each later read, and not a shared default.
+        return self[key] if self._is_editable and self._home._progress.edits is not None else cast("V", default)
 
     def _pop_newest(self) -> K | None:
         """Remove the newest key and return it. `popitem` would remove the oldest one."""
@@ -291,6 +322,7 @@ class Table(MutableMapping[K, V]):
         `is_own`: a class of the application declares it.
         """
         self._deriver = deriver_of(schema_of(hint), home) if is_own else None
+        self._is_editable = is_own and may_change_in_place(hint)
         self._home, self._hint = home, hint
         self._set_encoded(None)
 
@@ -310,6 +342,7 @@ class Table(MutableMapping[K, V]):
         staged = copy.copy(self)
         staged._rows, staged._home, staged._record = self._rows.emptied(), _UNFROZEN, None
         staged._utc_digest, staged._originals = self._new_utc_digest(), None
+        staged._is_editable = False
         if encoded is not self._encoded:
             staged._set_encoded(encoded)
         self._staged = staged

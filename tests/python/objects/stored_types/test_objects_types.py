@@ -14,8 +14,8 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft.objects import Dict, Objects, Queue, Table
-from aioraft.testing import TEST_CONFIG, Cluster, SimulationError
+from aioraft.objects import Dict, Objects, Queue
+from aioraft.testing import TEST_CONFIG, Cluster
 from aioraft.testing.plugin import RaftSimulation
 from tests.support.deployments import builds
 from tests.support.records import BOLT, Item, OwnDict, doubled, migrated, record
@@ -237,42 +237,3 @@ def test_a_simulation_takes_new_values_as_they_are(raft_simulation: RaftSimulati
         return Dict[Migrated].put.encode("items", "a", Migrated("bolt", rng.randrange(9)))
 
     raft_simulation(3, items(Migrated), command=command).run(seconds=60)
-
-
-class Lists(aioraft.Replicated):
-    rows: Table[str, list[int]]
-    last: list[int]
-
-    @aioraft.command
-    def lose(self, how: str) -> int:
-        if how == "setdefault":
-            self.rows.setdefault("new", []).append(7)
-        self.rows["a"] = [1]
-        return self.rows["a"].pop() if how == "index" else 0
-
-    @aioraft.command
-    def keep(self) -> list[int]:
-        self.rows.update({key: [0] for key in "abcde"})
-        a, b, c, d, e = (self.rows[key] for key in "abcde")
-        for number, row in enumerate((a, b, c, d, e), 1):
-            row.append(number)
-        self.rows["a"], self.rows["other"], self.last = a, b, c
-        del self.rows["d"]
-        return e
-
-
-@pytest.mark.asyncio
-async def test_a_test_cluster_refuses_a_change_that_a_table_would_lose() -> None:
-    async with Cluster(1, lambda: Objects({"it": Lists()})) as cluster:
-        [node] = cluster.nodes
-        for lists in (Lists.on(node, "it"), (await node.groups("lists", Lists).open("one")).state):
-            assert await lists.keep() == [0, 5]
-            for how, key in (("setdefault", "new"), ("index", "a")):
-                with pytest.raises(aioraft.ApplyError, match=rf"changed a copy of self.rows\[.+{key}.+\].*assign"):
-                    await lists.lose(how)
-
-
-def test_a_simulation_finds_a_change_that_a_table_would_lose(raft_simulation: RaftSimulation) -> None:
-    simulation = raft_simulation(3, lambda: Objects({"it": Lists()}), command=[Lists.lose.encode("it", "index")])
-    with pytest.raises(SimulationError, match="no change is lost"):
-        simulation.run(seconds=60)

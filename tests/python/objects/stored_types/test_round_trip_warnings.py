@@ -1,10 +1,7 @@
 """The warning about a value that will not come back as it was put. In these tests it is an error, unless expected."""
 
 import asyncio
-import collections
 import dataclasses
-import datetime
-import enum
 import functools
 import math
 import re
@@ -20,14 +17,10 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft.objects import Dict, List, Map, Queue, Set, Topic
+from aioraft.objects import Dict, List, Queue, Topic
 from aioraft.objects._classes._replicated import ClassSchema
 
 T = TypeVar("T")
-
-
-class Color(enum.StrEnum):
-    RED = "secret"
 
 
 class Rule(pydantic.BaseModel):
@@ -69,9 +62,6 @@ class Rules(TypedDict):
     first: Rule
 
 
-class Prices(Dict): ...
-
-
 class Page(pydantic.BaseModel, Generic[T], extra="allow"):
     item: T
     number: Annotated[int, pydantic.AfterValidator(lambda it: it + 1)] = 0
@@ -107,11 +97,6 @@ def put(kind, *values):
 @pytest.mark.parametrize(
     ("kind", "values", "words"),
     [
-        (Dict, [1, Decimal(25)], r"Decimal will come back as str.*Dict\[Any\]"),
-        (Dict, [{"name": "ann"}, {"name": "bolt", "price": Decimal(25)}], "Decimal will come back as str"),
-        (Prices, [(1, 2)], "tuple will come back as list"),
-        (Map, [{}, {"a": object()}, {"secret": [Color.RED]}], r"Color.*Map\[Any, Any\]"),
-        (Dict, [Reading(1)], "Reading will come back as dict"),
         (Dict[Rule], [Rule()], "Rule._compiled .* lost.*model_post_init"),
         (Dict[Line | Reading], [Reading(1), Line()], "Line._tax .* changed"),
         (Dict[Hook], [Hook(url="https://example.org/secret")], "Hook.url .* Declare"),
@@ -129,7 +114,6 @@ def test_a_change_is_named_without_the_value(kind, values, words):
 @pytest.mark.parametrize(
     ("kind", "value"),
     [
-        (Dict, {"a": [1, math.nan, None, b"", datetime.datetime.now(datetime.UTC)], "b": collections.OrderedDict(a=1)}),
         (Dict[Any], Rule()),
         (Dict[Reading], Reading(math.nan)),
         (Dict[Reading], Reading(1)),
@@ -166,15 +150,8 @@ class Filter(aioraft.Replicated):
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_every_way_to_store_is_refused_while_the_warning_is_an_error(tmp_path):
-    made = rules, jobs, news, row, colors, own = (
-        Dict[Rule](),
-        Queue[Rule](),
-        Topic[Rule](),
-        List[Rule](),
-        Set(),
-        Filter(),
-    )
-    async with aioraft.Node.from_env(objects=dict(zip("abcdef", made, strict=True)), data_dir=tmp_path) as node:
+    made = rules, jobs, news, row, own = Dict[Rule](), Queue[Rule](), Topic[Rule](), List[Rule](), Filter()
+    async with aioraft.Node.from_env(objects=dict(zip("abcde", made, strict=True)), data_dir=tmp_path) as node:
         group = await node.groups("rules", Dict[Rule]).open("a")
         for store in (
             lambda: rules.put("a", value=Rule()),
@@ -183,7 +160,6 @@ async def test_every_way_to_store_is_refused_while_the_warning_is_an_error(tmp_p
             lambda: jobs.submit(Rule()),
             lambda: news.publish(Rule()),
             lambda: row.extend([Rule()]),
-            lambda: colors.add(Color.RED),
             lambda: own.add(Rule()),
             lambda: group.state.put("a", Rule()),
             lambda: node.transact(lambda t: t.on(rules).put("a", Rule())),
@@ -197,12 +173,12 @@ async def test_every_way_to_store_is_refused_while_the_warning_is_an_error(tmp_p
 
 @pytest.mark.asyncio
 async def test_it_names_the_line_of_a_call_that_runs_in_a_task(tmp_path):
-    prices = Prices()
-    async with aioraft.Node.from_env(objects={"prices": prices}, data_dir=tmp_path):
+    rules = Dict[Rule | None]()
+    async with aioraft.Node.from_env(objects={"rules": rules}, data_dir=tmp_path):
         with pytest.warns(aioraft.UsageWarning) as caught:
-            await asyncio.gather(prices.put("a", Decimal(25)), prices.put("b", Decimal(25)))
+            await asyncio.gather(rules.put("a", Rule()), rules.put("b", Rule()))
         assert [(it.filename, it.lineno) for it in caught] == [(__file__, sys._getframe().f_lineno - 1)]
-        assert await prices.get("a") == "25"
+        assert await rules.size() == 2
 
 
 def test_a_subclass_with_further_fields_gets_only_its_refusal(tmp_path):
@@ -214,13 +190,13 @@ def test_a_subclass_with_further_fields_gets_only_its_refusal(tmp_path):
 
 
 def test_it_names_the_line_of_a_blocking_call(tmp_path):
-    with aioraft.sync.Node.from_env(objects={"prices": Dict()}, data_dir=tmp_path) as node:
-        prices, size = node.object(aioraft.sync.Dict, "prices"), enum.Enum("Size", "S").S
+    with aioraft.sync.Node.from_env(objects={"rules": Dict[Rule | Line]()}, data_dir=tmp_path) as node:
+        rules = node.object(Dict[Rule | Line], "rules")
         with pytest.warns(aioraft.UsageWarning) as caught:
-            prices.put("a", size)
+            rules.put("a", Rule())
         assert [(it.filename, it.lineno) for it in caught] == [(__file__, sys._getframe().f_lineno - 1)]
         with aioraft.sync.connect(node.address, cluster=node.cluster) as client, pytest.raises(aioraft.UsageWarning):
-            client.object(aioraft.sync.Dict, "prices").put("a", Color.RED)
+            client.object(Dict[Rule | Line], "rules").put("a", Line())
 
 
 @pytest.mark.slow

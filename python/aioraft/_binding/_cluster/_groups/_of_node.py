@@ -373,8 +373,6 @@ class NodeGroups:
         self._has_caught_up = False
         self._arrival = ReplicaArrival(node.config.election_timeout)
         """Keeps the node from being ready until the replicas that were assigned to it have arrived."""
-        self.before_start: Callable[[object], None] | None = None
-        """Gets the state machine of each replica. Set by `aioraft.testing`."""
 
     def offer_kinds(self, driver: _core.DriverHandle) -> None:
         """Pass the declared kinds to a starting driver. If the loop is busy, it serves clients before `attach` runs."""
@@ -485,8 +483,6 @@ class NodeGroups:
         """Start this node's replica of a group: `machine` applies its log."""
         table = self.driver
         main_replica = self.main_replica
-        if self.before_start is not None:
-            self.before_start(machine)
         leftovers = functools.partial(self.leftovers_of, group_id)
         # The flag says that every node has a replica of this group, because its kind has no `replicas=`.
         placement = GroupPlacement(

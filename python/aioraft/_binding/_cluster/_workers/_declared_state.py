@@ -208,9 +208,6 @@ class Build:
         node: Node[Any] = Node(**settings, objects=objects if made else None, state_machine=machine)
         if class_guard is not None and machine is not None:
             class_guard.check_machine(machine)
-        # Tests get the checks of the state that cost too much for production.
-        if runtime.is_under_test():
-            node._use_in_test()
         return node
 
     def offer_kinds(self, groups: NodeGroups, *, is_on_own_thread: bool) -> dict[str, str]:

@@ -53,7 +53,7 @@ _INSTANCES: Final = 0x6C
 
 
 @functools.lru_cache(1024)
-def _pack(schema: Schema) -> PackedSchema:
+def pack_schema(schema: Schema) -> PackedSchema:
     """Return one of this build's types as replicas store it. The id leaves out defaults, which may vary by process."""
     description = describe(schema)
     return schema_digest(parse_description(description))[:SCHEMA_ID_BYTES] + zlib.compress(description)
@@ -62,7 +62,7 @@ def _pack(schema: Schema) -> PackedSchema:
 def packed_schema_of(hint: Any) -> PackedSchema:
     """Return the schema to keep with the results of this declared type. Empty if the type says nothing about them."""
     schema = schema_of(hint)
-    return b"" if schema.kind in ("Any", "None", "other") else _pack(schema)
+    return b"" if schema.kind in ("Any", "None", "other") else pack_schema(schema)
 
 
 def is_typed(kept: bytes) -> bool:
@@ -111,7 +111,7 @@ def _has_schema(kind: type) -> bool:
 def _codec_of(kind: type, code: int) -> tuple[PackedSchema, Callable[[object], bytes]]:
     """Return a class's schema, and the encoder for one instance, or with the code `_INSTANCES` for a list of them."""
     hint = types.GenericAlias(list, kind) if code == _INSTANCES else kind
-    return _pack(schema_of(kind)), writer(hint)
+    return pack_schema(schema_of(kind)), writer(hint)
 
 
 # On a replica
@@ -232,13 +232,18 @@ def _parsed(local: Schema) -> Schema:
     return parse_description(describe(local))
 
 
+def declared_translator(packed: PackedSchema, local: Schema) -> Callable[[bytes], bytes]:
+    """Return what converts a value from the type that its writer has declared to the one that this build declares."""
+    return _translator(packed, local, _DECLARED)
+
+
 @functools.lru_cache(1024)
 def _translator(packed: PackedSchema, local: Schema, code: int) -> Callable[[bytes], bytes]:
     """Return what converts a typed part from its writer's schema to this build's type.
 
     `code` is that of its extension.
     """
-    if local.kind == "Any" or packed[:SCHEMA_ID_BYTES] == _pack(local)[:SCHEMA_ID_BYTES]:
+    if local.kind == "Any" or packed[:SCHEMA_ID_BYTES] == pack_schema(local)[:SCHEMA_ID_BYTES]:
         return unchanged
     # A history of two revisions: the writer's, and as its child the reader's.
     descriptions = zlib.decompress(packed[SCHEMA_ID_BYTES:]), describe(local)

@@ -11,5 +11,6 @@ command therefore waits until every member can hold its arguments (rule E5), and
 | `_types_by_node` | records which member runs which types, and so which builds may have written an entry |
 | `_argument_losses` | checks whether another build can hold the arguments of a call |
 | `_methods` | lists the commands of this build, in each version and after each number of migrations |
+| `_subclass_instances` | keeps the instances of subclasses in an object's fields through a snapshot |
 | `_initial_fields` | keeps the initial values of objects, which the first build to announce them decides |
 """

@@ -54,6 +54,7 @@ from .._change_journal import Journal
 from .._checks._unexpected_errors import log_if_defect
 from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
+from .._edits import run_command
 from ._idempotency_records import REQUEST_DIGESTS, RESULT_SCHEMAS, IdempotencyRecords
 from ._priorities import Priorities, Priority, WrittenKeys
 
@@ -269,6 +270,8 @@ class Ledger:
         method, arguments = step
         self._trails[method.target._name].changed_at = entry.index
         try:
+            if method.has_edits:
+                return run_command(method.signature.function, method.target, *arguments)
             return method.signature.function(method.target, *arguments)
         except Exception as error:
             log_if_defect(method, error)
