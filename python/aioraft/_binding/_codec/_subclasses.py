@@ -57,6 +57,13 @@ def _attributes_of(cls: type) -> dict[str, Any]:
     return {name: attribute for owner in reversed(cls.__mro__) for name, attribute in vars(owner).items()}
 
 
+def check_classes(schema: Schema, value: object) -> None:
+    """Raise TypeError if a value has an instance of a subclass whose fields or behavior a decoder would lose."""
+    for record, cls in subclasses_in(schema, value):
+        if (loss := loss_of_subclass(record, cls)) is not None:
+            raise TypeError(loss)
+
+
 def subclasses_in(schema: Schema, value: object) -> list[tuple[Schema, type]]:
     """Return the subclasses that have instances in a value, each with the record that is declared in its place.
 

@@ -29,6 +29,7 @@ from typing import (
 )
 
 from ..._binding._codec._schemas import schema_of
+from ..._binding._codec._subclasses import check_classes
 from ..._binding._codec._type_hints import fill_in, hints_of, parameters
 from ..._binding._codec._untyped import UNDECLARED
 from ..._binding._codec._values import check_encodable, decoder, plain_types, raw, writer
@@ -642,7 +643,7 @@ class Attributes:
     def _copy_default(self, name: str, default: object) -> object:
         """Return the default of a field as it would be after a restore. Raises `ConfigError` if it has another type."""
         try:
-            return self.fields[name](self.writers[name](default))
+            return self._copy_initial(name, default)
         except (TypeError, ValueError, OverflowError) as error:
             # Such as `dataclasses.Field`, pydantic's `FieldInfo`, and the fields of attrs and msgspec.
             if type(default).__name__ in ("Field", "FieldInfo", "_CountingAttr"):
@@ -651,6 +652,12 @@ class Attributes:
                     "copies, or set it in __init__. A list or dict without a default starts empty"
                 ) from None
             raise ConfigError(f"the default of {self._kind}.{name} is {describe_type(default)}: {error}") from None
+
+    def _copy_initial(self, name: str, value: object) -> object:
+        """Encode and decode the initial value of a field, which the log has only in its declared type."""
+        data = self.writers[name](value)
+        check_classes(schema_of(self.hints[name]), value)
+        return self.fields[name](data)
 
     def checked(self, target: Replicated, name: str, value: object) -> object:
         """Return the value to store when `value` is assigned to an attribute. Raises `ConfigError` if the attribute is
@@ -694,9 +701,9 @@ class Attributes:
         kind = type(target).__name__
         for name in sorted(name for name in self.names if not hasattr(target, name)):
             raise ConfigError(f"{kind}.{name} is declared and has no value: set it in __init__")
-        for name, read in self.fields.items():
+        for name in self.fields:
             try:
-                read(self.writers[name](getattr(target, name)))
+                self._copy_initial(name, getattr(target, name))
             except (TypeError, ValueError, OverflowError) as error:
                 raise ConfigError(f"{kind}.{name} is {describe_type(getattr(target, name))}: {error}") from None
         for name in self.tables:
@@ -748,8 +755,9 @@ def _open_parameters(kind: Any) -> list[Any]:
     if own:
         # A base may call a parameter by another name, so all those count that depend on the class's own.
         given = parameters(kind[tuple(UNDECLARED for _ in own)])
-        return [it for it, hint in given.items() if hint == UNDECLARED and not schema_of(fill_in(it, {})).style]
-    bases: tuple[Any, ...] = vars(kind).get("__orig_bases__", kind.__bases__)
+        # A parameter with another bound than that of a table's keys stands for its bound, which is a declared type.
+        return [it for it, hint in given.items() if hint == UNDECLARED and fill_in(it, {}) in (Any, str | int)]
+    bases: tuple[Any, ...] = kind.__dict__.get("__orig_bases__", kind.__bases__)
     return [parameter for base in bases for parameter in _open_parameters(base)]
 
 

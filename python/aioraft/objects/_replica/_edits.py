@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
 from ..._binding._codec._schemas import schema_of
-from ..._binding._codec._subclasses import loss_of_subclass, subclasses_in
+from ..._binding._codec._subclasses import check_classes
 from ..._binding._codec._type_hints import field_names, style_of
 from ..._binding._codec._values import PLAIN
 from ..._binding._errors import ConfigError
@@ -79,7 +79,7 @@ class Edits:
             last = copies[-1]
             if last.has_changed():
                 if not self._is_assigned(row, last) and (last.is_read or not self._is_in_fields(last)):
-                    _check_classes(table, last.value)
+                    check_classes(schema_of(table._hint), last.value)
                     last.data = table._encode(last.value)
                     last.is_read = last.is_unsaved = True
                     return last.value
@@ -90,7 +90,7 @@ class Edits:
                 data = last.data
                 is_unsaved = True
                 last.is_unsaved = False
-        value = table._decode(key, data)
+        value = table._aioraft_decode(key, data)
         if type(value) not in PLAIN:
             copies.append(_Copy(table, value, data, is_read=True, is_unsaved=is_unsaved))
         return value
@@ -100,7 +100,7 @@ class Edits:
 
         Raises TypeError if it would lose its class.
         """
-        _check_classes(table, value)
+        check_classes(schema_of(table._hint), value)
         row = id(table), key
         earlier = self._rows.pop(row, None)
         if type(value) in PLAIN:
@@ -137,7 +137,7 @@ class Edits:
             if values:
                 table = copies[0].table
                 table._encode(values[0])
-                _check_classes(table, values[0])
+                check_classes(schema_of(table._hint), values[0])
                 changes.append((table, _exact_key(row[1]), values[0]))
         for table, key, value in changes:
             table[key] = value
@@ -208,13 +208,6 @@ def run_with_edits(function: Callable[..., Any], target: Replicated, *arguments:
         progress.edits = None
     edits.store(result)
     return result
-
-
-def _check_classes(table: Table[Any, Any], value: object) -> None:
-    """Raise TypeError if a value has an instance of a subclass whose fields or behavior the table would lose."""
-    for record, cls in subclasses_in(schema_of(table._hint), value):
-        if (loss := loss_of_subclass(record, cls)) is not None:
-            raise TypeError(f"a Table cannot store this value: {loss}")
 
 
 def _exact_key(key: str | int) -> str | int:

@@ -77,12 +77,12 @@ class Table(MutableMapping[K, V]):
     """
 
     __slots__ = (
+        "_aioraft_is_editable",
         "_deriver",
         "_encoded",
         "_has_floats",
         "_hint",
         "_home",
-        "_is_editable",
         "_is_list",
         "_is_undoable",
         "_keys_version",
@@ -112,7 +112,7 @@ class Table(MutableMapping[K, V]):
         self._originals: UnknownFields | None = None
         self._deriver: Deriver | None = None
         self._has_floats = self._is_list = False
-        self._is_editable = False
+        self._aioraft_is_editable = False
         """Whether a command's changes to its values are stored without an assignment."""
         self._utc_digest: UtcDigest | UtcListDigest | None = None
         """Set if the values have datetimes."""
@@ -122,13 +122,13 @@ class Table(MutableMapping[K, V]):
         data = self._rows.get(key)
         if data is None:
             raise KeyError(key)
-        if self._is_editable and (edits := self._home._progress.edits) is not None:
+        if self._aioraft_is_editable and (edits := self._home._progress.edits) is not None:
             return cast("V", edits.read(self, key, data))
         if self._deriver is None and self._originals is None:
             return self._read(data)
-        return self._decode(key, data)
+        return self._aioraft_decode(key, data)
 
-    def _decode(self, key: K, data: bytes) -> V:
+    def _aioraft_decode(self, key: K, data: bytes) -> V:
         """Decode the row of a key, and record where the value came from, in case a command writes it back."""
         value = self._read(data)
         if self._deriver is not None and not self._home._aioraft_is_frozen:
@@ -143,7 +143,7 @@ class Table(MutableMapping[K, V]):
         data = self._encode(value) if self._has_floats and type(value) is not float else self._write(value)
         if self._home._aioraft_is_frozen:
             raise frozen_state_error("a Table")
-        if self._is_editable and (edits := self._home._progress.edits) is not None:
+        if self._aioraft_is_editable and (edits := self._home._progress.edits) is not None:
             edits.on_assign(self, key, value, data)
         if self._deriver is not None:
             data = self._deriver.derive(
@@ -171,7 +171,7 @@ class Table(MutableMapping[K, V]):
         if not self._rows.remove(key):
             raise KeyError(key)
         self._keys_version += 1
-        if self._is_editable and (edits := self._home._progress.edits) is not None:
+        if self._aioraft_is_editable and (edits := self._home._progress.edits) is not None:
             edits.on_remove(self, key)
 
     def __contains__(self, key: object) -> bool:
@@ -194,7 +194,7 @@ class Table(MutableMapping[K, V]):
         self._rows, self._originals = self._rows_to_change("clear", None).emptied(), None
         if self._utc_digest is not None:
             self._utc_digest = self._new_utc_digest()
-        if self._is_editable and (edits := self._home._progress.edits) is not None:
+        if self._aioraft_is_editable and (edits := self._home._progress.edits) is not None:
             edits.on_clear(self)
 
     def setdefault(self, key: K, default: Any = None) -> V:
@@ -203,7 +203,7 @@ class Table(MutableMapping[K, V]):
             return self[key]
         self[key] = default
         # The command changes the table's own object, like that of each later read, and not a shared default.
-        return self[key] if self._is_editable and self._home._progress.edits is not None else cast("V", default)
+        return self[key] if self._aioraft_is_editable and self._home._progress.edits is not None else cast("V", default)
 
     def _pop_newest(self) -> K | None:
         """Remove the newest key and return it. `popitem` would remove the oldest one."""
@@ -322,7 +322,7 @@ class Table(MutableMapping[K, V]):
         `is_own`: a class of the application declares it.
         """
         self._deriver = deriver_of(schema_of(hint), home) if is_own else None
-        self._is_editable = is_own and may_change_in_place(hint)
+        self._aioraft_is_editable = is_own and may_change_in_place(hint)
         self._home, self._hint = home, hint
         self._set_encoded(None)
 
@@ -342,7 +342,7 @@ class Table(MutableMapping[K, V]):
         staged = copy.copy(self)
         staged._rows, staged._home, staged._record = self._rows.emptied(), _UNFROZEN, None
         staged._utc_digest, staged._originals = self._new_utc_digest(), None
-        staged._is_editable = False
+        staged._aioraft_is_editable = False
         if encoded is not self._encoded:
             staged._set_encoded(encoded)
         self._staged = staged

@@ -283,7 +283,7 @@ class Shop(aioraft.Replicated):
 
     @aioraft.command
     def fill(self) -> None:
-        self.parcel, self.carts["a"] = Parcel(), GiftCart([1])
+        self.parcel, self.carts["a"] = Parcel(), Cart([1])
         cart = Cart([1])
         cart.prices.append(5)
         self.carts["b"] = cart

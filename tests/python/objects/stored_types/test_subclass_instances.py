@@ -168,6 +168,17 @@ def test_a_subclass_that_cannot_be_stored_fails_no_snapshot(caplog):
     assert "Ledger.days" in caplog.text
 
 
+def test_a_subclass_is_refused_as_an_initial_value():
+    class WithDefault(aioraft.Replicated):
+        last: Event = Deposit("ann", 1)
+
+    ledger = Ledger()
+    ledger.events.append(Refund("ann"))
+    for make in WithDefault, lambda: Objects({"it": ledger}):
+        with pytest.raises(aioraft.ConfigError, match="would be lost"):
+            make()
+
+
 def build(base_fields=(), subclasses=None):
     """Return a replicated class with a `list[Base]`, and the subclasses of that record."""
     base = dataclasses.make_dataclass("Base", [("name", str), *base_fields], kw_only=True)

@@ -10,6 +10,7 @@ from ...._binding._errors import describe_type
 from ..._classes._replicated import Replicated
 from .._describe._migrations import TypeChanged
 from ._cross_build_decoding import BuildReader, reader_for
+from ._subclass_instances import restore_subclasses, save_subclasses
 from ._types import EncodedTypes, local_types_of
 
 Fields: TypeAlias = dict[str, bytes]
@@ -163,7 +164,10 @@ class InitialFields:
         changed = {field: data for field, data in self._mark_adopted(name, logged).items() if initial[field] != data}
         if changed:  # as a rule all nodes have the same values, and `load` need not run again
             initial |= changed
-            target.load(read_fields(target, write_fields(target) | changed))
+            subclasses = {field: widened for field, widened in save_subclasses(target).items() if field not in changed}
+            saved = read_fields(target, write_fields(target) | changed)
+            restore_subclasses(target, subclasses)
+            target.load(saved)
 
     def _mark_adopted(self, name: str, logged: Fields) -> Fields:
         """Return those of `logged` that this build has and has not adopted before, and record that it does so now."""

@@ -76,7 +76,7 @@ def _read_widened(target: Replicated, name: str, field: WidenedField) -> object:
     known = _find_classes(declared, {names[0] for _, names in field.subclasses})
     members: list[tuple[str, type]] = []
     for module, names in field.subclasses:
-        candidates = next((known[base] for base in names if base in known), [])
+        candidates = next((known[base] for base in names if base in known), None)
         if names[0] not in known:
             _warn_once(type(target).__name__, name, f"{names[0]} is not defined when the node starts")
         if candidates:
