@@ -28,7 +28,10 @@ from typing import (
     overload,
 )
 
+from ..._binding._codec._schemas import schema_of
+from ..._binding._codec._subclasses import check_classes
 from ..._binding._codec._type_hints import fill_in, hints_of, parameters
+from ..._binding._codec._untyped import UNDECLARED
 from ..._binding._codec._values import check_encodable, decoder, plain_types, raw, writer
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout
 from ..._binding._coordination._calls import CoordinationCalls
@@ -47,7 +50,7 @@ from .._evolution._convert._unknown_fields import UnknownFields
 from .._log._backend import Backend, Call, backend_of
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
-from .._tables._table import Table, frozen_state_error
+from .._tables._table import Table, frozen_state_error, may_change_in_place
 from .._wire._headers import ObjectCommand, command_header
 from ._key_type_warnings import warn_of_set_elements, warn_of_table_keys
 from ._keyed_and_fenced_commands import Guards, call_in_steps, send_command
@@ -613,6 +616,10 @@ class Attributes:
                 if float in plain_types(hint) and int not in plain_types(hint):
                     self._floats.add(name)
         self.members = members_of(cls)
+        self.has_editable_tables = any(
+            self.is_own(name) and may_change_in_place(it) for name, it in self.tables.items()
+        )
+        """Whether its commands and `wake` need `Edits`."""
 
     def is_method(self, name: str) -> bool:
         """Whether this is a public method, which a test may replace on one object."""
@@ -640,7 +647,7 @@ class Attributes:
     def _copy_default(self, name: str, default: object) -> object:
         """Return the default of a field as it would be after a restore. Raises `ConfigError` if it has another type."""
         try:
-            return self.fields[name](self.writers[name](default))
+            return self._copy_initial(name, default)
         except (TypeError, ValueError, OverflowError) as error:
             # Such as `dataclasses.Field`, pydantic's `FieldInfo`, and the fields of attrs and msgspec.
             if type(default).__name__ in ("Field", "FieldInfo", "_CountingAttr"):
@@ -649,6 +656,12 @@ class Attributes:
                     "copies, or set it in __init__. A list or dict without a default starts empty"
                 ) from None
             raise ConfigError(f"the default of {self._kind}.{name} is {describe_type(default)}: {error}") from None
+
+    def _copy_initial(self, name: str, value: object) -> object:
+        """Encode and decode the initial value of a field, which the log has only in its declared type."""
+        data = self.writers[name](value)
+        check_classes(schema_of(self.hints[name]), value)
+        return self.fields[name](data)
 
     def checked(self, target: Replicated, name: str, value: object) -> object:
         """Return the value to store when `value` is assigned to an attribute. Raises `ConfigError` if the attribute is
@@ -692,9 +705,9 @@ class Attributes:
         kind = type(target).__name__
         for name in sorted(name for name in self.names if not hasattr(target, name)):
             raise ConfigError(f"{kind}.{name} is declared and has no value: set it in __init__")
-        for name, read in self.fields.items():
+        for name in self.fields:
             try:
-                read(self.writers[name](getattr(target, name)))
+                self._copy_initial(name, getattr(target, name))
             except (TypeError, ValueError, OverflowError) as error:
                 raise ConfigError(f"{kind}.{name} is {describe_type(getattr(target, name))}: {error}") from None
         for name in self.tables:
@@ -732,6 +745,24 @@ class ClassSchema(Attributes):
         }
         """The commands that an announcement lists."""
         self.round_trip_warnings = RoundTripWarnings(kind, self.commands)
+        if open_parameters := _open_parameters(kind):
+            for versions in self.commands.values():
+                for signature in versions.values():
+                    signature.refuse_untyped_changes(known | dict.fromkeys(open_parameters, UNDECLARED))
+
+
+def _open_parameters(kind: Any) -> list[Any]:
+    """Return the type parameters of a class and its bases for which no type is given, not even `Any`."""
+    if typing.get_origin(kind) is not None:
+        return []
+    own = getattr(kind, "__parameters__", ())
+    if own:
+        # A base may call a parameter by another name, so all those count that depend on the class's own.
+        given = parameters(kind[tuple(UNDECLARED for _ in own)])
+        # A parameter with another bound than that of a table's keys stands for its bound, which is a declared type.
+        return [it for it, hint in given.items() if hint == UNDECLARED and fill_in(it, {}) in (Any, str | int)]
+    bases: tuple[Any, ...] = kind.__dict__.get("__orig_bases__", kind.__bases__)
+    return [parameter for base in bases for parameter in _open_parameters(base)]
 
 
 def _has_default(cls: type, name: str) -> bool:
