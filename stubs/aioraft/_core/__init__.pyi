@@ -395,7 +395,8 @@ class DriverHandle:
     A node or a client of a cluster. Private: use `aioraft.Node`.
 
     It belongs to the event loop, thread and process that created it. Elsewhere its calls raise `WrongLoopError`.
-    Any thread of the process may use `status`, `metrics`, `obstacle`, `leads` and `propose_for_thread`.
+    Any thread of the process may use `status`, `metrics`, `obstacle`, `leads`, `leading_term` and
+    `propose_for_thread`.
     A method that returns a future raises the errors that are known at the call; its future reports later ones.
     Cancelling a future stops the waiting, not the work. A `timeout` is in seconds; None waits for ever. Inside `apply`,
     calls that would wait for the node raise `ReentrantCallError`. A node that has stopped by itself raises
@@ -705,10 +706,10 @@ class DriverHandle:
         result or exception of each item, in order. If this raises, no item is proposed. All else is as for
         `propose_in_task`, but the options `key` and `unchecked` are ignored.
         """
-    def propose_unless_full(self, data: bytes | bytearray | memoryview, timeout: "float | None", options: "ProposalOptions", /) -> Awaitable[Any] | None:
+    def propose_unless_full(self, data: bytes | bytearray | memoryview, timeout: "float | None", encode_result: "bool", /) -> Awaitable[Any] | None:
         """
         Like `propose_in_task` for the state machine, but returns None while the node is `full`, and proposes nothing
-        then. The options `kind`, `key` and `unchecked` are ignored.
+        then.
         """
     def query(self, /, question: "bytes", kind: "int", stale: "bool", timeout: "float | None") -> Future[Any]:
         """
