@@ -22,7 +22,7 @@ from aiohttp_session import AbstractStorage, Session
 from ._binding._config import Duration, as_seconds
 from ._binding._errors import AppliedWithoutResultError, ApplyError, describe_type
 from ._binding._runtime import runtime
-from ._binding._runtime._transaction_context import outside_of_transactions
+from ._binding._runtime._transaction_context import independent_calls
 from .objects import Dict
 
 __all__ = ["Storage"]
@@ -55,7 +55,7 @@ class Storage(AbstractStorage):
     async def load_session(self, request: web.Request) -> Session:
         """Return the request's session, or a new one. Raises the same errors as a query."""
         cookie = self.load_cookie(request)
-        with outside_of_transactions():
+        with independent_calls():
             stored = None if cookie is None else await self._sessions.get(self._key_of(cookie))
         if stored is None:
             return await self.new_session()  # with a new cookie: a client must not choose one
@@ -69,7 +69,7 @@ class Storage(AbstractStorage):
         """Store a session for its `max_age`, or delete it if it is empty. Raises the same errors as a command."""
         cookie = self._key_factory() if session.identity is None else str(session.identity)
         has_ended = session.empty or (session.max_age is not None and session.max_age <= 0)
-        with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
+        with contextlib.suppress(AppliedWithoutResultError), independent_calls():
             if not has_ended:
                 stored: Any = self._encoder(self._get_session_data(session))
                 try:

@@ -32,7 +32,7 @@ from ._binding._cluster._workers._node_supervisor import may_run_node_here
 from ._binding._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from ._binding._errors import ConfigError, RaftError, ReentrantCallError
 from ._binding._runtime._accept_sync_nodes import on_loop_of, unwrapped
-from ._binding._runtime._transaction_context import outside_of_transactions
+from ._binding._runtime._transaction_context import independent_calls
 from .objects import Dict
 from .objects._transactions._transaction import Transaction
 
@@ -153,15 +153,15 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
         self._node.check_leader()
         return self._dict
 
-    @outside_of_transactions()
+    @independent_calls()
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         return self._counts.increment(self._key(key), amount, expiry, timeout=self._timeout)
 
-    @outside_of_transactions()
+    @independent_calls()
     def get(self, key: str) -> int:
         return self._counts.get(self._key(key), timeout=self._timeout) or 0
 
-    @outside_of_transactions()
+    @independent_calls()
     def get_expiry(self, key: str) -> float:
         return (self._counts.ttl(self._key(key), timeout=self._timeout) or 0) + time.time()
 
@@ -183,18 +183,18 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
     def clear(self, key: str) -> None:
         self._transact(_clear, key)
 
-    @outside_of_transactions()
+    @independent_calls()
     def reset(self) -> int:
         return self._counts.delete_prefix(self._prefix, timeout=self._timeout)
 
-    @outside_of_transactions()
+    @independent_calls()
     def check(self) -> bool:
         with contextlib.suppress(RaftError):
             self._counts.size(timeout=self._timeout)
             return True
         return False
 
-    @outside_of_transactions()
+    @independent_calls()
     def _transact(self, body: Callable[..., _Steps[T]], key: str, *args: int) -> T:
         def rate_limit(t: sync.Transaction, counts: sync.Dict[int]) -> T:
             steps, result = body(t.on(counts), self._key(key), *args), None
@@ -234,7 +234,7 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
 
     async def _call(self, action: Callable[[Dict[int]], Awaitable[T]]) -> T:
         self._node.check_leader()
-        with outside_of_transactions():
+        with independent_calls():
             return await on_loop_of(self._node, lambda _: action(self._counts))
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
@@ -283,5 +283,5 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
                 return cast("T", end.value)
 
         self._node.check_leader()
-        with outside_of_transactions():
+        with independent_calls():
             return await on_loop_of(self._node, lambda node: node.transact(rate_limit, timeout=self._timeout))

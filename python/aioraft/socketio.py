@@ -29,7 +29,7 @@ from socketio.pubsub_manager import PubSubManager
 
 from ._binding._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
 from ._binding._runtime._accept_sync_nodes import SyncObject
-from ._binding._runtime._transaction_context import outside_of_transactions
+from ._binding._runtime._transaction_context import independent_calls
 from ._binding._usage_warnings import warn_of_usage
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ def _publishing() -> Generator[None]:
     python-socketio expects no error: one would end the task that emits, or keep a client that has left in its rooms.
     """
     try:
-        with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
+        with contextlib.suppress(AppliedWithoutResultError), independent_calls():
             yield
     except RaftError as error:
         _log.error("the other Socket.IO servers may not receive an event: %s", error)
@@ -114,7 +114,7 @@ class AsyncManager(AsyncPubSubManager):  # type: ignore[misc]
 
     async def _listen(self) -> AsyncIterator[str]:
         while True:
-            with self._cursor.despite_errors():
+            with self._cursor.despite_errors(), independent_calls():
                 self._cursor.position = self._cursor.position or await self._topic.position()
                 self._admits.set()
                 async for message in self._topic.subscribe(self.channel, after=self._cursor.position):
@@ -147,7 +147,7 @@ class Manager(PubSubManager):  # type: ignore[misc]
 
     def _listen(self) -> Iterator[str]:
         while True:
-            with self._cursor.despite_errors():
+            with self._cursor.despite_errors(), independent_calls():
                 self._cursor.position = self._cursor.position or self._topic.position()
                 self._admits.set()
                 for message in self._topic.subscribe(self.channel, after=self._cursor.position):

@@ -46,8 +46,6 @@ class Run(msgspec.Struct, tag=True):
     """A run that changes accounts also puts its name into the outbox."""
     delivers: str | None = None
     token: int | None = None
-    is_careless: bool = False
-    """It has read without `t.on`, so it need only have seen one state if it commits."""
 
     @property
     def is_read_only(self) -> bool:
@@ -161,9 +159,7 @@ class _Order:
         """A run comes after all that ended before its call. One that did not commit must have seen one state too: it
         gets the earliest place that fits, which leaves the most room for later runs.
         """
-        events = [
-            (run.began_ns, False, run.name) for run in runs.values() if run.name in self.places or not run.is_careless
-        ]
+        events = [(run.began_ns, False, run.name) for run in runs.values()]
         events += [(run.ran_ns, True, run.name) for run in runs.values() if run.name not in self.places]
         events += [(end.at_ns, True, end.runs[0]) for end in ends if end.outcome == "ok"]
         places, reached = dict(self.places), 0

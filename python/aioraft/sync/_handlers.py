@@ -17,6 +17,7 @@ from .._binding._errors import ConfigError, LockLostError, NodeClosedError, Read
 from .._binding._runtime._cancel_scope import acted_for
 from .._binding._runtime._os_abstraction import start_when_possible
 from .._binding._runtime._tracing import tracing
+from .._binding._runtime._transaction_context import TRANSACTIONS
 from .._binding._system.signals import block_sigterm
 from .._core import is_sigterm_deferred
 from ..objects._queues._running_job import HELD_JOB, HeldJob, held_job
@@ -39,7 +40,7 @@ def transactional(function: Callable[[Transaction, *Args], R], /) -> Callable[[*
         def work_and_finish(t: Transaction) -> R:
             job.has_asked_to_end = False
             try:
-                refuse_unrun(result := function(t, *arguments.for_attempt()))
+                refuse_unrun(result := arguments.call(t))
                 if job.has_asked_to_end:  # it may have left out some of its writes
                     raise asyncio.CancelledError
             finally:
@@ -51,7 +52,7 @@ def transactional(function: Callable[[Transaction, *Args], R], /) -> Callable[[*
         had_asked = job.has_asked_to_end
         if (runner := _RUNNER.get(None)) is None:
             raise HandlerError("aioraft.sync.transactional needs a queue of aioraft.sync: see aioraft.transactional")
-        arguments = HandlerArguments(job, args)
+        arguments = HandlerArguments(job, function, args)
         result: R = transact(runner, runner.thread.call(begin_for_job, job, function, len(args)), work_and_finish, ())
         job.is_finished = True
         return result
@@ -104,6 +105,7 @@ class _HandlerThreads:
         self._handler = handler
         self._context = contextvars.copy_context()
         self._context.run(_RUNNER.set, runner)
+        self._context.run(TRANSACTIONS.set, None)  # as in a `LoopTask`
         self._loop_thread = runner.thread
         self._calls: queue.SimpleQueue[tuple[Any, contextvars.Context, _Outcome, Collection[object]] | None] = (
             queue.SimpleQueue()

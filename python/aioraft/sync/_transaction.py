@@ -7,12 +7,12 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, ParamSpec, TypeVar, cast
 
-from .._binding._errors import ConfigError, RaftError, describe_type
+from .._binding._errors import ConfigError, describe_type
 from .._binding._runtime._tracing import tracing
 from ..objects._classes._blocking import BlockingCommandCall
 from ..objects._tables._scan import Scan
 from ..objects._transactions import _transaction
-from ..objects._transactions._reads import Conflict
+from ..objects._transactions._arguments import Arguments
 from ..objects._transactions._run import Run
 from ..objects._transactions._transaction import split_command
 from ._wrapping import Proxy, Runner
@@ -39,14 +39,9 @@ class Transaction:
 
     def _wait(self, call: Callable[..., Awaitable[Any]], /, *args: Any, **kwargs: Any) -> Any:
         async def on_loop() -> Any:
-            try:
-                return await call(*args, **kwargs)
-            except Conflict:  # the loop would report it as an exception that no one has retrieved
-                return Conflict
+            return await call(*args, **kwargs)
 
-        if (result := self._runner.thread.call(on_loop)) is Conflict:
-            raise Conflict
-        return result
+        return self._runner.thread.call(on_loop)
 
 
 class _BlockingView:
@@ -73,9 +68,11 @@ def _target_of(proxy: object) -> Any:
 
 def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
     try:
+        arguments = Arguments(function, args)
         with tracing.tracer.transaction(run.function):
             while (attempt := runner.thread.call(run.begin)) is not None:
                 result = None
+                function, args = arguments.for_attempt()
                 with run:
                     result = function(Transaction(runner, attempt), *args)
                 if inspect.iscoroutine(result):
@@ -86,8 +83,5 @@ def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple
                 if runner.thread.call(run.commit, result):
                     return result
             return run.first_result
-    except RaftError as error:
-        run.errors.mention_direct_writes(error)
-        raise
     finally:
         runner.thread.post(run.close)

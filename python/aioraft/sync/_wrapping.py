@@ -38,13 +38,14 @@ from .._binding._runtime._cross_loop_calls import post_soon
 from .._binding._runtime._futures import ignore_failure
 from .._binding._runtime._tasks import shielded, start_task
 from .._binding._runtime._tracing import tracing
-from .._binding._runtime._transaction_context import DIRECT_CALLS
+from .._binding._runtime._transaction_context import TRANSACTIONS
 from .._binding._usage_warnings import WAITING_THREAD
 from .._core import CallQueue
 from ..coordination import Grant
 from ..objects._classes._help_and_mock_support import as_plain_method
 from ..objects._classes._replicated import GUARDS, is_declared
 from ..objects._tables._scan import Scan
+from ..objects._transactions._reads import Conflict
 from ._process import (
     KeyedCache,
     check_threads,
@@ -586,8 +587,9 @@ class LoopThread:
         """
         if threading.current_thread() is self._thread:
             return _call_on_loop_thread(function, args)
-        if (direct := DIRECT_CALLS.get()) is not None:
-            function = functools.partial(_in_context, functools.partial(DIRECT_CALLS.set, direct), function)
+        if (transactions := TRANSACTIONS.get()) is not None:
+            function = functools.partial(_in_context, functools.partial(TRANSACTIONS.set, transactions), function)
+            begin = None  # it would bypass the transaction
         if tracing.is_on:
             function, begin = functools.partial(_in_context, tracing.tracer.carry(), function), None
         call = _PendingCall(self._calls, function, args)
@@ -816,7 +818,7 @@ class _PendingCall:
             raise
         except BaseException as error:
             self.end(None, error)
-            if not isinstance(error, Exception):
+            if not isinstance(error, Exception | Conflict):  # a conflict only concerns the calling thread
                 raise
         else:
             self.end(result, None)

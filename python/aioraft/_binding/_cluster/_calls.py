@@ -49,6 +49,7 @@ from .._runtime._failure_backoff import (
     methods_with_failure_backoff,
 )
 from .._runtime._tracing import tracing
+from .._runtime._transaction_context import TRANSACTIONS
 from .._state_machine import StateMachine, check_version
 from .._wire._entries import Data
 from .._wire._keys import KeyedRequest
@@ -393,6 +394,8 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Cancellation stops the wait, but not the proposal.
         """
         try:
+            if (transactions := TRANSACTIONS.get()) is not None:
+                await transactions.check_write(self._log.id, "propose")
             keyed = None
             if key is not None:
                 data = copy_data(data)
@@ -491,6 +494,8 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
 
         `timeout` applies to all items together; `needs`, errors and cancellation are as with `propose`.
         """
+        if (transactions := TRANSACTIONS.get()) is not None:
+            await transactions.check_write(self._log.id, "propose_many")
         seconds = resolve_timeout(timeout, self._config.propose_timeout)
         read = result_reader(result, is_applied=True)
         with tracing.tracer.call("propose_many"):
@@ -532,8 +537,9 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
 
         The transaction takes effect as if it had run alone at a single point during this call. The function runs in the
         calling task, and is retried if the data that it read has changed in the meantime. It is never replayed from the
-        log. If it raises, nothing is written and the exception propagates. See docs/reference/transactions.md for the
-        limits.
+        log. If it raises, nothing is written and the exception propagates. Its calls on the objects of this log are
+        part of the transaction even without `t.on`, also in helpers and tasks: see `outside_transaction`. Each attempt
+        gets all items of a generator in `args`. See docs/reference/transactions.md for the limits.
 
         `key`: an idempotency key. Once a transaction with this key has written, later ones return its result without
         running, for `Config.key_lifetime`. The result must take at most 64 KiB, and have the function's declared type.
@@ -552,8 +558,9 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         - `OutcomeUnknownError`: all of it may be applied, or none. Retry it only with the same `key`.
         - `AppliedWithoutResultError`: `key` was used before, and that result was not kept.
         - `KeyReusedError`: nothing is written, because `key` belongs to another request.
-        - `ReentrantCallError`: the function tried to change data that it had read, bypassing `t.on`.
-        - `ConfigError`: an argument is invalid, such as a `key` that was evidently meant for the function.
+        - `ReentrantCallError`: the function keeps changing data that it has read, from outside the transaction.
+        - `ConfigError`: an argument is invalid, such as a `key` that was evidently meant for the function. Or the
+          function made a call that cannot be part of a transaction, such as `propose` or another `transact`.
         - `NodeClosedError`, `FatalError`: see their `outcome`.
 
         If it is cancelled after the function has returned, it may still be applied.
@@ -582,6 +589,8 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         """
         if self._log.route.backend is None:
             raise self._log.route.no_backend_error()
+        if (transactions := TRANSACTIONS.get()) is not None:
+            await transactions.check_write(self._log.id, "drop_object")
         return await _objects_layer.drop_object(self._log, name, timeout)
 
     @overload
@@ -617,6 +626,8 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         - `NodeClosedError`, `FatalError`.
         """
         log = self._log
+        if (transactions := TRANSACTIONS.get()) is not None and not stale:
+            transactions.check_read(log.id, "a query of the state machine", "call it first, or pass stale=True")
         data = question if type(question) is bytes else _to_bytes("query", question)
         if result is None and needs is None and not (tracing.is_on or log.can_move):
             # No step of `Log.query` applies, and together they would cost a quarter of such a query.

@@ -11,7 +11,7 @@ The layers above use no other clock, randomness or thread, so a random seed deci
 | `_lease_clock` | reads the clock that measures leases |
 | `_threads` | runs work in a thread that no task owns |
 | `_tasks` | starts and shields tasks alike with every task factory and Python version |
-| `_transaction_context` | says whether a call comes from the function of a transaction |
+| `_transaction_context` | says whether a call comes from the function of a transaction, and detaches calls from it |
 | `_coalesced_timeouts` | provides cheap timers, and timers that do not keep a node alive |
 | `_freezegun` | finds the real clocks and classes while a test uses freezegun |
 | `_cross_loop_calls` | runs coroutines on the event loops of other threads |

@@ -38,7 +38,7 @@ from ..._binding._log._route import Route
 from ..._binding._runtime._accept_sync_nodes import SyncCalls
 from ..._binding._runtime._failure_backoff import raise_after_backoff
 from ..._binding._runtime._tracing import traced_call, tracing
-from ..._binding._runtime._transaction_context import DIRECT_CALLS
+from ..._binding._runtime._transaction_context import TRANSACTIONS
 from ..._binding._state_machine import Raises, check_raises
 from ..._core import Entry
 from .._apply_progress import Progress
@@ -455,8 +455,11 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
             kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
         if (class_schema := target._known_schema) is not None and name in class_schema.round_trip_warnings.arguments:
             class_schema.round_trip_warnings.check(name, args, kwargs)
-        if (direct := DIRECT_CALLS.get()) is not None:
-            direct.before_command((target, name, args, kwargs))
+        if (transactions := TRANSACTIONS.get()) is not None and (
+            direct := transactions.route_command(log.id, (target, name, args, kwargs))
+        ):
+            again = functools.partial(call, target, *args, **{"timeout": timeout, **kwargs})
+            return _named(what, direct.command((target, name, args, kwargs), again))
         guards = None
         if kwargs:
             idempotency, holding = kwargs.pop(GUARDS, (None, None))
@@ -500,18 +503,27 @@ def query_caller(function: Callable[..., object]) -> Callable[..., object]:
             return raise_after_backoff(target._home._aioraft_refusal(what))
         if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
             kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
-        direct = None if stale else DIRECT_CALLS.get()
-        read = log.query if direct is None else direct.before_query(log, target, name)
+        if (transactions := TRANSACTIONS.get()) is not None and not stale:
+            direct = transactions.in_log(log.id)
+            if direct is not None and direct.is_function_running and direct.is_for((target, name, args, kwargs)):
+                again = functools.partial(call, target, *args, **{"timeout": timeout, **kwargs})
+                return _named(what, direct.query((target, name, args, kwargs), again))
         if tracing.is_on and name[0] != "_":
-            ask = functools.partial(read, (target, name, args, kwargs), timeout, stale)
+            ask = functools.partial(log.query, (target, name, args, kwargs), timeout, stale)
             reading = traced_call(what, target._name, ask)
         else:
-            reading = read((target, name, args, kwargs), timeout, stale)
+            reading = log.query((target, name, args, kwargs), timeout, stale)
         # Python's warning shows this name if the call is never awaited.
         reading.__qualname__ = what  # type: ignore[attr-defined]
         return reading
 
     return call
+
+
+def _named(what: str, running: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
+    """Set the name that Python's warning shows if a call is never awaited."""
+    running.__qualname__ = what  # type: ignore[attr-defined]
+    return running
 
 
 def _has_own_timeout(function: Callable[..., Any]) -> bool:

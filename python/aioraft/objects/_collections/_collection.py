@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, Generic
 from ..._binding._codec._validation import looks_up
 from ..._binding._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
 from ..._binding._runtime._deadline import Deadline
+from ..._binding._runtime._transaction_context import TRANSACTIONS
 from .._classes._memory_estimate import grows
 from .._classes._object_repr import ready_made_repr
 from .._classes._replicated import Replicated
@@ -57,6 +58,8 @@ class Collection(Replicated, Generic[V]):
         queries; `UnreadableValueError`; and `ConfigError` without a type, for a class with custom commands, or before
         `aioraft switch`.
         """
+        if (transactions := TRANSACTIONS.get()) is not None and (log := self._home._aioraft_log) is not None:
+            await transactions.check_write(log.id, "rewrite")
         count = 0
         for _ in range(_PASSES_MAX):  # values move within a list or queue, so only a pass that finds none proves it
             found = sum([await self._rewrite_table(table) for table in self._value_tables])

@@ -36,8 +36,6 @@ class ObjectLog:
         self.id = log.id
         self.config = log.config
         self.wait_queues = WaitQueues()
-        self.repeated_writes: set[tuple[str, str]] = set()
-        """The objects and commands of which the rerun of a transaction has warned."""
         self.numbers = itertools.count(runtime.random.getrandbits(63))
         """Numbers for the commits and the ages of transactions."""
 

@@ -12,6 +12,7 @@ from typing import Self
 from ..._binding._errors import NodeClosedError, ReentrantCallError, UnreadableValueError
 from .._classes._replicated import Replicated
 from .._collections._value_signature import V
+from .._watching._waiting import check_wait
 from ._feed import Feed, Inbox
 from ._messages import Message
 
@@ -52,6 +53,7 @@ class Subscription(AsyncIterator[Message[V]]):
     async def __anext__(self) -> Message[V]:
         """Return the next message, waiting for it. `Topic.subscribe` lists the errors."""
         while not self._taken:
+            check_wait(self._topic, "Topic.subscribe")
             if self._is_closed:
                 raise StopAsyncIteration
             if (inbox := self._inbox).messages:

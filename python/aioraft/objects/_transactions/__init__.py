@@ -14,6 +14,7 @@ passes between the two is in `_wire._transactions`.
 | `_prefetch` | requests reads before the function needs them |
 | `_contention` | priority, wait queues and backoff after repeated conflicts (rule X4) |
 | `_direct_calls` | the calls of the function that lack `t.on` (rules X6, X7) |
+| `_arguments` | gives each attempt all items of the iterators among its arguments |
 | `_errors` | builds errors that say what was written |
 | `_read_scopes` | what each method of a ready-made object reads |
 | `_cross_build_keys` | converts the keys of reads between builds with different key types |

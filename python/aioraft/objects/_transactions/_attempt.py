@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Awaitable, Coroutine, Iterator
+from collections.abc import Awaitable, Coroutine
 from typing import Any, Final
 
 from ..._binding._errors import ConfigError, ProposalTimeoutError, UnreadableValueError
 from ..._binding._memory import UNCHECKED_BYTES, check_read
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._tracing import tracing
-from ..._binding._runtime._transaction_context import DIRECT_CALLS
+from ..._binding._runtime._transaction_context import TRANSACTIONS
 from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._outcomes import SHORT_ANSWER_BYTES, error_of
 from .._classes._bound_command import Method
@@ -33,14 +33,12 @@ from .._wire._transactions import (
     STEPS_MAX,
     Answer,
     Ask,
-    Read,
     custom_command_error,
     has_draft,
 )
 from .._wire._type_ids import ByFingerprint, parse_type_number
 from ._errors import TransactionErrors
 from ._prefetch import AnswerKey, EncodedCall, Prefetch, encode_queries, subject_of
-from ._read_scopes import scope_of
 from ._reads import Conflict, ReadSet
 from ._steps import Steps
 
@@ -51,7 +49,7 @@ _NO_RESULT: Final = type(None)
 class Attempt:
     """One execution of a transaction's function.
 
-    `Transaction` passes it the function's calls, `DirectCalls` watches those without `t.on`, and `Run` commits it.
+    `Transaction` passes it the function's calls, `DirectCalls` those without `t.on`, and `Run` commits it.
     """
 
     def __init__(
@@ -64,7 +62,7 @@ class Attempt:
         self.reads.backend.check_transactions()
         self.steps = Steps()
         self.prefetch = Prefetch(self.steps, expected)
-        self.outer = DIRECT_CALLS.get()
+        self.outer = TRANSACTIONS.get()
         """Set if this transaction was begun inside of another one's function."""
         self.has_ended = False
         """Whether the function has returned. Its `Transaction` then takes no more calls."""
@@ -144,17 +142,6 @@ class Attempt:
             found |= await self._result_of(query, signature)
         return found
 
-    def reads_so_far(self) -> Iterator[tuple[Read, Any]]:
-        """Yield each read with its subject, including a guess at those of the calls that are in flight."""
-        yield from self.reads.subjects.items()
-        if not self.unfinished_count:
-            return
-        for target, method, args, kwargs in self.prefetch.concurrent:
-            class_schema = target._schema()
-            signature = class_schema.queries.get(method) or next(iter(class_schema.commands[method].values()))
-            if signature.hint is not _NO_RESULT and signature.result_at is None:
-                yield Read(target._name, scope_of(target, method), None), subject_of(signature, args, kwargs)
-
     # Commands
 
     async def _add_step(self, call: Call, *, wants_result: bool) -> Any:
@@ -163,7 +150,7 @@ class Attempt:
         if command not in ready_made_methods(target.__class__):
             raise custom_command_error(f"{type(target).__name__}.{command}")
         if self.outer is not None:
-            self.outer.before_command(call, is_nested=True)
+            self.outer.before_command(call, joins=None)
         if command == "take" and ready_made_base(target.__class__) is Queue:
             # A plain `take` derives its lease from the index of its entry, which is not known yet.
             command, args = "_take_as", (new_lease(), *args)
@@ -225,6 +212,7 @@ class Attempt:
             self.prefetchable_calls.append(call)
         prefetched = self.prefetch.answers.get(self.prefetch.key_of(call)) if self.prefetch.answers else None
         answer = prefetched or await self._fetch(call, step_count)
+        self.reads.newest = answer.read
         if answer.read is not None:  # None: the result follows from the attempt's own steps
             self.reads.add(answer.read, call.subject)
             if answer.read.scope in RANGE_SCOPES:

@@ -70,11 +70,11 @@ class Contention:
         self._causes: list[str] = []
         """A description of each conflict, for the error at the timeout."""
 
-    def timeout_error(self, attempt: Attempt) -> ProposalTimeoutError:
+    def timeout_error(self) -> ProposalTimeoutError:
         commonest = "".join(f": {cause}" for cause, _ in Counter(self._causes).most_common(1))
         return ProposalTimeoutError(
             f"the transaction did not commit within {self._deadline.timeout:g} s, after {self._failed_attempts} "
-            f"conflicts{commonest}; {attempt.errors.denial()}: make its function read less or finish sooner, or raise "
+            f"conflicts{commonest}; nothing was written: make its function read less or finish sooner, or raise "
             "the timeout"
         )
 

@@ -1,30 +1,41 @@
-"""`DirectCalls`: the calls that a transaction's function makes without `t.on` (rules X6 and X7)."""
+"""`DirectCalls`: the calls that a transaction's function and its tasks make without `t.on` (rules X6 and X7).
+
+What becomes of such a call depends on the moment at which it is awaited:
+
+| the attempt | a query | a command |
+|---|---|---|
+| runs its function | joins it | joins it |
+| is being committed | runs outside | waits for the outcome |
+| has committed | runs outside | runs outside |
+| has failed, or is retried | runs outside | raises |
+"""
 
 from __future__ import annotations
 
-import functools
-import operator
+import asyncio
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from ..._binding._config import Timeout, resolve_timeout
-from ..._binding._errors import ReadTimeoutError, ReentrantCallError
-from ..._binding._runtime._deadline import Deadline
+from ..._binding._errors import ConfigError, ReentrantCallError
+from ..._binding._log._fences import Holding
+from ..._binding._runtime import runtime
 from ..._binding._runtime._failure_backoff import back_off_after_failures
-from ..._binding._usage_warnings import warn_of_usage
-from .._classes._replicated import Replicated
+from ..._binding._runtime._transaction_context import cannot_join_error
+from .._classes._keyed_and_fenced_commands import Guards
+from .._classes._replicated import GUARDS, Replicated
 from .._log._backend import Call
-from .._log._object_log import ObjectLog
-from .._ready_made_bases import ready_made_base, ready_made_methods
-from .._wire._transactions import READS_MAX, WHOLE, Read
+from .._ready_made_bases import ready_made_base
+from .._wire._transactions import Read
 from ._attempt import Attempt
-from ._errors import TransactionErrors
 from ._prefetch import subject_of
 from ._read_scopes import may_change
-from ._reads import Conflict, OutsideRead
 
-_PAIRS_MAX: Final = 20_000
-"""With more pairs of a read and a written key, all reads of a written object count: comparing would block the loop."""
+Send: TypeAlias = Callable[[], Coroutine[Any, Any, Any]]
+"""Makes a call again, once the attempt no longer takes it."""
+
+_POLL_READS: Final = 3
+_POLL_S: Final = 1.0
+"""A function that reads the same data so many times, over so many seconds, is probably waiting for it to change."""
 
 
 class _Write(NamedTuple):
@@ -35,153 +46,158 @@ class _Write(NamedTuple):
 
 
 class DirectCalls:
-    """The direct calls of one attempt. Once its function has ended, the calls of its tasks are like any others."""
+    """The direct calls of one attempt. Implements `DirectCallTarget`."""
 
-    def __init__(self, attempt: Attempt, earlier: DirectCalls | None) -> None:
-        self.attempt = attempt
-        self.outer: DirectCalls | None = attempt.outer if isinstance(attempt.outer, DirectCalls) else None
-        self.writes: list[_Write] = []
-        self.reads: dict[Read, OutsideRead] = {}
-        self._warned: set[str] = set() if earlier is None else earlier._warned
+    def __init__(self, attempt: Attempt, holding: Holding | None, earlier: DirectCalls | None) -> None:
+        """`holding` is the transaction's fence, and `earlier` belongs to its previous attempt."""
+        self._attempt = attempt
+        self._holding = holding
+        self.log_id: object = attempt.log.id
+        self.is_function_running = True
+        self.has_committed = False
+        self._has_outcome = False
+        self.joined_count = 0
+        """How many calls have joined the attempt, and are in flight."""
+        self._progress: asyncio.Event | None = None
+        """Set when the last joined call ends, and at the outcome. It exists only while a task waits for that."""
+        self._repeats: dict[Read, tuple[int, float]] = {}
+        """For each read of a direct query: how often it was made, and since when."""
+        self._outside_writes: list[_Write] = []
+        """The writes outside the transaction that may have changed what it had read."""
         self._invalidated: list[tuple[Read, Any]] = [] if earlier is None else earlier._invalidated_reads()
-        """The reads that direct writes of earlier attempts may have changed."""
+        """The reads that outside writes of earlier attempts may have changed, with their subjects."""
 
-    def _running(self) -> list[DirectCalls]:
-        """Return this instance and those of the enclosing transactions, as far as their functions still run."""
-        outer = [] if self.outer is None else self.outer._running()
-        return outer if self.attempt.has_ended else [self, *outer]
+    # Calls that join the attempt
 
-    def _running_in(self, log: ObjectLog | None) -> list[DirectCalls]:
-        """Return those of `_running` whose transactions are in this log."""
-        return [calls for calls in self._running() if log is not None and calls.attempt.log.id == log.id]
+    def is_for(self, call: Call) -> bool:
+        """Whether the application has made this call. If a ready-made object has, its public method was checked."""
+        target, method, _, _ = call
+        return method[0] != "_" or method == "_scan_page" or not hasattr(ready_made_base(target.__class__), method)
 
-    # Warnings
+    async def command(self, call: Call, send: Send) -> Any:
+        """Add a command to the attempt. If the function has ended, send it once the attempt has committed."""
+        if self.is_function_running:
+            return await self._join(call, is_query=False)
+        target, command, _, _ = call
+        await self.wait_for_commit(f"{type(target).__name__}.{command}")
+        return await send()
 
-    def warn(self, log: ObjectLog | None, message: str) -> None:
-        """Warn once for all attempts."""
-        if (running := self._running_in(log)) and message not in running[0]._warned:
-            warn_of_usage(message)
-            running[0]._warned.add(message)
+    async def query(self, call: Call, send: Send) -> Any:
+        """Answer a query from the attempt's snapshot, unless the function has ended."""
+        return await (self._join(call, is_query=True) if self.is_function_running else send())
 
-    def warn_of_write(self, target: Replicated, command: str) -> None:
-        advice = "a custom command cannot be part of a transaction, so call it before or after"
-        if command in ready_made_methods(target.__class__):
-            advice = f"write t.on(...).{command}(...), and pass `t` to helpers"
-        self.warn(
-            target._home._aioraft_log,
-            f"{type(target).__name__}.{command} is called for {target._name!r} without t.on inside a transaction. It "
-            f"takes effect in each run of the function, even if the transaction fails: {advice}",
-        )
+    async def _join(self, call: Call, *, is_query: bool) -> Any:
+        self.joined_count += 1
+        try:
+            result = await self._attempt.call(call if is_query else self._without_guards(call), wants_result=True)
+            if is_query and self._attempt.reads.newest is not None:
+                await self._notice_polling(self._attempt.reads.newest)
+        except Exception:
+            await back_off_after_failures()
+            raise
+        finally:
+            self.joined_count -= 1
+            if not self.joined_count:
+                self._notify()
+        return result
 
-    # Writes
-
-    def before_command(self, call: Call, *, is_nested: bool = False) -> None:
-        """Refuse a write that would make an attempt conflict: each further attempt would repeat it (rule X6)."""
-        if not (running := self._running()):
-            return
+    def _without_guards(self, call: Call) -> Call:
+        """Return a command without its options. Raises `ConfigError` if the transaction cannot honor them."""
         target, command, args, kwargs = call
+        if not kwargs:
+            return call
+        signature = next(iter(target._schema().commands[command].values()))
+        kwargs = dict(kwargs)
+        idempotency, holding = kwargs.pop(GUARDS, Guards(None, None))
+        if "holding" not in signature.hints:
+            holding = kwargs.pop("holding", None) or holding
+        if idempotency is not None:
+            raise cannot_join_error(f"{signature.what} with its own idempotency key", "pass key= to transact instead")
+        if holding is not None and holding is not self._holding:
+            raise cannot_join_error(f"{signature.what} with its own fence", "pass that holding= to transact")
+        return target, command, args, kwargs
+
+    async def _notice_polling(self, read: Read) -> None:
+        """Keep a loop that waits for a change from reading the attempt's snapshot for ever.
+
+        Once the data has changed, this raises `Conflict`, and the next attempt sees the change.
+        """
+        now = runtime.monotonic()
+        count, since = self._repeats.get(read, (0, now))
+        self._repeats[read] = count + 1, since
+        if count + 1 < _POLL_READS:
+            return
+        await asyncio.sleep(0)  # a node answers the reads of a transaction without waiting
+        if now - since >= _POLL_S:
+            self._repeats[read] = count + 1, now
+            if self._attempt.steps.encoded:  # the loop may be waiting for the effect of these
+                self._attempt.errors.raise_if_expired()
+            await self._attempt.reads.confirm(read)
+
+    # The end of the attempt
+
+    async def wait_for_joined_calls(self) -> None:
+        """Wait for the calls of tasks that the function has left running. They are part of the transaction."""
+        while self.joined_count:
+            await self._wait_for_progress()
+
+    def end(self, *, has_committed: bool) -> None:
+        """Record the attempt's outcome, unless it has one already."""
+        self.is_function_running = False
+        self._attempt.has_ended = True
+        if not self._has_outcome:
+            self._has_outcome = True
+            self.has_committed = has_committed
+            self._notify()
+
+    async def wait_for_commit(self, what: str) -> None:
+        """Hold back a task's write until the attempt has committed. Raises `ConfigError` if it does not.
+
+        Otherwise the write would survive a failed transaction, and be repeated by the task of each further attempt.
+        """
+        while not self._has_outcome:
+            await self._wait_for_progress()
+        if not self.has_committed:
+            await back_off_after_failures()
+            raise ConfigError(
+                f"{what} was not sent, because its task was started by a transaction's attempt that has failed or was "
+                "retried: start the task after the transaction, or inside `with aioraft.outside_transaction():`"
+            )
+
+    async def _wait_for_progress(self) -> None:
+        if self._progress is None:
+            self._progress = asyncio.Event()
+        await self._progress.wait()
+
+    def _notify(self) -> None:
+        if self._progress is not None:
+            self._progress.set()
+            self._progress = None
+
+    # Writes outside the transaction: in `outside_transaction`, or through another client
+
+    def before_outside_command(self, call: Call) -> None:
+        """Refuse a write that may have made an earlier attempt conflict: each attempt would repeat it (rule X6)."""
+        target, command, args, kwargs = call
+        attempt = self._attempt
+        if (log := target._home._aioraft_log) is None or log.id.group != attempt.log.id.group:
+            return
         signature = next(iter(target._schema().commands[command].values()))
         write = _Write(target, command, subject_of(signature, args, kwargs))
-        in_log = self._running_in(target._home._aioraft_log)
-        reads = [read for calls in in_log for read in calls.attempt.reads_so_far()]
-        if _changed_by(write, reads) or any(_changed_by(write, calls._invalidated) for calls in running):
+        if _changed_by(write, self._invalidated):
             raise ReentrantCallError(
-                f"{signature.what} was not sent: a transaction's function calls it for {target._name!r}, outside of "
-                f"that transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
-                "pass `t` to helpers instead of calling transact again"
+                f"{signature.what} was not sent again: a transaction's function calls it for {target._name!r} outside "
+                "of that transaction, and it changes what the transaction has read, so every attempt would conflict. "
+                f"Write t.on(...).{command}(...), or read that data outside the transaction too"
             )
-        if not is_nested and not _is_internal(target, command):
-            self.warn_of_write(target, command)
-        for calls in running:
-            calls.writes.append(write)
-            calls.attempt.errors.direct_write_count += 1
-        for calls in in_log:
-            calls.attempt.prefetch.forget()  # its answers would lack this write
-            for read, _ in _changed_by(write, ((seen.read, seen.subject) for seen in calls.reads.values())):
-                del calls.reads[read]  # each attempt would conflict with its own write
+        if attempt.unfinished_count or _changed_by(write, [*attempt.reads.subjects.items()]):
+            self._outside_writes.append(write)
+        attempt.prefetch.forget()  # its answers would lack this write
 
     def _invalidated_reads(self) -> list[tuple[Read, Any]]:
-        """Return the reads that direct writes may have changed, in this attempt or earlier ones, with their subjects.
-
-        `before_command` misses a write through another client, or one that overlaps with the read. Such a write may
-        have caused the conflict, so the next attempt is refused when it repeats it.
-        """
-        group = self.attempt.log.id.group
-        reads = self.attempt.reads.subjects
-        in_group = [
-            write for write in self.writes if (log := write.target._home._aioraft_log) and log.id.group == group
-        ]
-        return self._invalidated + [read for write in in_group for read in _changed_by(write, reads.items())]
-
-    # Reads
-
-    def before_query(
-        self, log: ObjectLog, target: Replicated, query: str
-    ) -> Callable[[Call, Timeout, bool], Coroutine[Any, Any, Any]]:
-        """Return what to call in the place of `log.query`."""
-        query = "scan" if query == "_scan_page" else query
-        if not self._running_in(log) or _is_internal(target, query):
-            return log.query
-        self.warn(
-            log,
-            f"{type(target).__name__}.{query} is called for {target._name!r} without t.on inside a transaction, so it "
-            f"reads a different state: write t.on(...).{query}(...), and pass `t` to helpers. If that is intended, "
-            "add stale=True",
-        )
-        can_be_written = ready_made_base(target.__class__) is not None
-        return functools.partial(self._query, log) if can_be_written else log.query
-
-    async def _query(self, log: ObjectLog, call: Call, timeout: Timeout, stale: bool) -> Any:
-        """Run a direct query, and record what it reads.
-
-        Its answer names neither its index nor what it depends on. So an attempt that is never committed makes the read
-        first.
-        """
-        target = call[0]
-        deadline = Deadline(resolve_timeout(timeout, log.config.read_timeout))
-        probe = Attempt(log, deadline, TransactionErrors(deadline), [])
-        try:
-            await probe.call(call, wants_result=True)
-            reads: dict[Read, Any] = probe.reads.subjects
-        except (Conflict, Exception) as error:  # the query raises it too, unless it concerns only transactions
-            if isinstance(error.__cause__, ReadTimeoutError):
-                await back_off_after_failures()
-                raise error.__cause__ from None
-            reads = {Read(target._name, WHOLE, None): None}
-        self._record_reads(log, probe.reads.index or log.base.driver().applied, reads)
-        return await log.query(call, deadline.seconds(), stale)
-
-    def note_nested(self, inner: Attempt) -> None:
-        """Record what a nested transaction has only read as direct reads of the enclosing ones."""
-        written = _written_by(inner, inner.reads.subjects)
-        only_read = {read: subject for read, subject in inner.reads.subjects.items() if read not in written}
-        self._record_reads(inner.log, inner.reads.index or 0, only_read)
-
-    def _record_reads(self, log: ObjectLog, index: int, reads: dict[Read, Any]) -> None:
-        """Record direct reads of the state after the entry `index`, for all running transactions of this log."""
-        for calls in self._running_in(log):
-            for read, subject in reads.items():
-                if read not in calls.reads or index < calls.reads[read].since:
-                    calls.reads[read] = OutsideRead(read, index, subject)
-
-    def forget_unwritten(self) -> None:
-        """Keep only the reads that the steps so far may change."""
-        if self.reads:
-            written = _written_by(self.attempt, {read: seen.subject for read, seen in self.reads.items()})
-            self.reads = {read: seen for read, seen in self.reads.items() if read in written}
-
-    async def protect_reads(self) -> None:
-        """Add the direct reads that the attempt overwrites to its own (rule X7). Raises `Conflict`."""
-        self.forget_unwritten()
-        reads = [*self.reads.values()]
-        if len(self.attempt.reads.subjects) + len(reads) > READS_MAX:  # a read of each whole object covers them all
-            reads = [seen._replace(read=Read(seen.read.name, WHOLE, None)) for seen in reads]
-        await self.attempt.reads.merge(reads)
-
-
-def _is_internal(target: Replicated, method: str) -> bool:
-    """Whether a ready-made object calls this method itself, so that the user cannot add `t.on` to the call."""
-    return method[0] == "_" and hasattr(ready_made_base(target.__class__), method)
+        """Return the reads that outside writes may have changed, in this attempt or earlier ones."""
+        reads = self._attempt.reads.subjects.items()
+        return self._invalidated + [read for write in self._outside_writes for read in _changed_by(write, reads)]
 
 
 def _changed_by(write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[Read, Any]]:
@@ -191,16 +207,3 @@ def _changed_by(write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[
         for read, subject in reads
         if read.name == write.target._name and may_change(*write, read.scope, subject)
     ]
-
-
-def _written_by(attempt: Attempt, reads: dict[Read, Any]) -> set[Read]:
-    """Return the reads that the steps of an attempt may change."""
-    written: set[Read] = set()
-    for name, steps in attempt.steps.by_object.items():
-        candidates = [(read, subject) for read, subject in reads.items() if read.name == name]
-        writes = [_Write(steps.target, *step) for step in zip(steps.commands, steps.subjects, strict=True)]
-        key_count = sum(operator.length_hint(write.subject, 1) if write.command == "update" else 1 for write in writes)
-        if len(candidates) * key_count <= _PAIRS_MAX:
-            candidates = [changed for write in writes for changed in _changed_by(write, candidates)]
-        written.update(read for read, _ in candidates)
-    return written

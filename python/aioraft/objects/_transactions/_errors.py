@@ -8,7 +8,6 @@ from ..._binding._errors import (
     Outcome,
     ProposalTimeoutError,
     ProposalTooLargeError,
-    RaftError,
     UnreadableValueError,
 )
 from ..._binding._runtime._deadline import Deadline
@@ -19,20 +18,6 @@ class TransactionErrors:
 
     def __init__(self, deadline: Deadline) -> None:
         self._deadline = deadline
-        self.direct_write_count = 0
-        """How many writes the function has made without `t.on`, in all its runs. They stay if the transaction fails."""
-
-    def denial(self, verb: str = "written") -> str:
-        """Return the words with which an error says that the transaction had no effect."""
-        return f"the transaction was not {verb}" if self.direct_write_count else f"nothing was {verb}"
-
-    def mention_direct_writes(self, error: RaftError) -> None:
-        """Add the writes that stay to the message of the error that ends the transaction."""
-        if self.direct_write_count and error.args:
-            message = (
-                f"{error}. Its function made {self.direct_write_count} writes without t.on, which are not rolled back"
-            )
-            error.args = message, *error.args[1:]
 
     def failed_step(self, cause: BaseException) -> KeyReusedError | NotCommittedError | UnreadableValueError:
         """Return the error for a transaction one of whose commands has raised `cause` in a dry run."""
@@ -41,12 +26,16 @@ class TransactionErrors:
             return cause
         if isinstance(cause, NotCommittedError | UnreadableValueError):
             return cause
-        error = NotCommittedError(f"a command of the transaction raised {cause!r}; {self.denial()}")
+        error = NotCommittedError(f"a command of the transaction raised {cause!r}; nothing was written")
         error.__cause__ = cause
         return error
 
     def too_large(self, what: str, remedy: str) -> ProposalTooLargeError:
-        return ProposalTooLargeError(f"the transaction has {what}: split it, or {remedy}; {self.denial('sent')}")
+        return ProposalTooLargeError(f"the transaction has {what}: split it, or {remedy}; nothing was sent")
+
+    def raise_if_expired(self) -> None:
+        """Raise `ProposalTimeoutError` if the function has used up the transaction's time."""
+        self.raise_if_begun_too_late(self._deadline.seconds())
 
     def raise_if_begun_too_late(self, left_s: float | None) -> None:
         """A request has timed out, and had `left_s` when it began. Blame the function if that was no time at all.
@@ -55,6 +44,6 @@ class TransactionErrors:
         """
         if left_s == 0 and self._deadline.timeout:
             raise ProposalTimeoutError(
-                f"the transaction did not finish within {self._deadline.timeout:g} s; {self.denial()}: make its "
+                f"the transaction did not finish within {self._deadline.timeout:g} s; nothing was written: make its "
                 "function finish sooner, or raise the timeout"
             ) from None

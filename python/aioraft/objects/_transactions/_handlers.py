@@ -11,9 +11,9 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, cast
 from ..._binding._background._supervisor import HandlerError
 from ..._binding._errors import ConfigError, NotCommittedError, describe_type
 from ..._binding._hook_detection import takes_arguments
-from ..._binding._runtime._transaction_context import DIRECT_CALLS
 from .._queues._queue import Queue
 from .._queues._running_job import HeldJob, held_job, log_of
+from ._arguments import Arguments
 from ._run import Run, transact
 from ._transaction import Transaction
 
@@ -46,13 +46,13 @@ def transactional(
 
     async def handler(*args: *Args) -> R:
         async def work_and_finish(t: Transaction) -> R:
-            if not inspect.isawaitable(running := function(t, *arguments.for_attempt())):
+            if not inspect.isawaitable(running := arguments.call(t)):
                 raise HandlerError("aioraft.transactional takes an `async def`; see aioraft.sync.transactional")
             await finish_in(t, job, result := await running)
             return result
 
         job = held_job("a transactional function")
-        arguments = HandlerArguments(job, args)
+        arguments = HandlerArguments(job, function, args)
         result: R = await transact(begin_for_job(job, function, len(args)), work_and_finish, ())
         job.is_finished = True
         return result
@@ -60,14 +60,14 @@ def transactional(
     return handler
 
 
-class HandlerArguments(Generic[*Args]):
+class HandlerArguments(Generic[R]):
     """The arguments of a transactional function. No attempt sees what an earlier one has changed in the job's item.
 
     The item is copied instead of decoded again, because a plain handler may have changed it on purpose before the call.
     """
 
-    def __init__(self, job: HeldJob, args: tuple[*Args]) -> None:
-        self._args = args
+    def __init__(self, job: HeldJob, function: Callable[..., R], args: tuple[Any, ...]) -> None:
+        self._arguments = Arguments(function, args)
         self._item = job.item
         self._is_first_attempt = True
         self._unchanged_item: object = None
@@ -78,18 +78,19 @@ class HandlerArguments(Generic[*Args]):
             except Exception as error:  # it only matters after a conflict
                 self._copy_error = error
 
-    def for_attempt(self) -> tuple[*Args]:
-        """Return the arguments of the next attempt. Raises `ConfigError` for a retry if the item cannot be copied."""
+    def call(self, t: object) -> R:
+        """Call the function for the next attempt. Raises `ConfigError` for a retry if the item cannot be copied."""
+        function, args = self._arguments.for_attempt()
         if self._is_first_attempt:
             self._is_first_attempt = False
-            return self._args
+            return function(t, *args)
         if self._copy_error is not None:
             raise ConfigError(
                 f"the transaction had a conflict, and its item, {describe_type(self._item)}, cannot be copied for a "
                 "retry, so this attempt of the job fails: make the item work with copy.deepcopy"
             ) from self._copy_error
         item = copy.deepcopy(self._unchanged_item)
-        return cast("tuple[*Args]", tuple(item if argument is self._item else argument for argument in self._args))
+        return function(t, *(item if argument is self._item else argument for argument in args))
 
 
 def begin_for_job(job: HeldJob, function: Callable[..., Any], count: int) -> Run:
@@ -113,9 +114,7 @@ _takes = functools.lru_cache(256)(takes_arguments)
 
 async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
     """Add the completion of a job, with its result, to a transaction."""
-    if (direct := DIRECT_CALLS.get()) is not None:
-        direct.forget_unwritten()  # the end of the job depends on no read of its queue
     if job.is_registered:  # this reads nothing, and fails the transaction if the lease is over
         await t.write(job.queue._finish_lease, job.lease, await job.encode_result(result, t.write), True)
     elif not await t.on(cast("Queue[Any]", job.queue)).done(job.lease):
-        raise NotCommittedError(f"the lease of the job has ended; {t._attempt.errors.denial()}")
+        raise NotCommittedError("the lease of the job has ended; nothing was written")

@@ -67,7 +67,7 @@ class Prefetch:
         self._concurrent_seen = 0
 
     def forget(self) -> None:
-        """Drop all that was or would be fetched ahead, because a write without `t.on` has outdated it."""
+        """Drop all that was or would be fetched ahead, because a write outside the transaction has outdated it."""
         self.expected = []
         self.answers = {}
 

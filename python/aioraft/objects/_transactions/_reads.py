@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ..._binding._codec._values import decoder_of
 from ..._binding._errors import ReadTimeoutError
@@ -44,15 +44,6 @@ class Conflict(BaseException):
     """Ends an attempt whose next read would not fit its earlier ones. `except Exception` lets it pass."""
 
 
-class OutsideRead(NamedTuple):
-    """A read that the function has made without `t.on`."""
-
-    read: Read
-    since: int
-    """It shows the state after this entry, or a later one."""
-    subject: Any
-
-
 class ReadSet:
     """The reads of one attempt, and the requests that keep them all consistent with one log index."""
 
@@ -67,6 +58,8 @@ class ReadSet:
         """All reads show the state after this entry. None before the first read."""
         self.subjects: dict[Read, Any] = {}
         """Each read, with the first argument of its call: the key or prefix as the function has written it."""
+        self.newest: Read | None = None
+        """What the last call has read; None if its result followed from the attempt's own steps."""
         self.ranges_digest = 0
         """A digest of the results of all reads of a range. It shows whether another attempt has seen the same."""
         self.has_conflict = False
@@ -156,26 +149,10 @@ class ReadSet:
         self.has_conflict = True
         return Conflict()
 
-    async def merge(self, outside_reads: list[OutsideRead]) -> None:
-        """Add reads that show other states, just before the commit (rule X7). Raises `Conflict`.
-
-        A commit has one index for all its reads, and an index is safe if no read has changed between its own state and
-        that index. So this moves `index` from the oldest state towards the newest, as long as the replica confirms that
-        the reads which it leaves behind still hold.
-        """
-        reads_by_index = {} if self.index is None else {self.index: [*self.subjects]}
-        for outside in outside_reads:
-            reads_by_index.setdefault(outside.since, []).append(outside.read)
-            self.add(outside.read, outside.subject)
-        newest = max(reads_by_index, default=0)
-        for index in sorted(reads_by_index):
-            self.index = index
-            if index < newest:
-                reading = await self._send([*dict.fromkeys(reads_by_index[index])], [])
-                if reading is None or reading.read_index < newest:
-                    # One has changed. The commit goes on, so that the replicas find the conflict, and can give the
-                    # next attempt priority (rule X4).
-                    break
+    async def confirm(self, read: Read) -> None:
+        """Raise `Conflict` if one of the reads has changed since `index`."""
+        if await self._send([read], []) is None:
+            raise self._conflict()
 
     async def find_idempotency_record(
         self, key_digest: str, digests: FunctionDigests, request: bytes

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Literal, NamedTuple
 
@@ -24,12 +23,13 @@ from ..._binding._memory import UNCHECKED_BYTES
 from ..._binding._runtime import runtime
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._tracing import tracing
-from ..._binding._runtime._transaction_context import DIRECT_CALLS
+from ..._binding._runtime._transaction_context import TRANSACTIONS, Transactions
 from ..._binding._wire._outcomes import error_of
 from .._classes._keyed_and_fenced_commands import result_of
 from .._log._backend import Compound
 from .._log._object_log import ObjectLog
 from .._wire._transactions import APPLIED, Age, Commit, Decision, RequestKey, Verdict, digest_key, reads_objects
+from ._arguments import Arguments
 from ._attempt import Attempt
 from ._contention import Contention
 from ._direct_calls import DirectCalls
@@ -49,13 +49,7 @@ from ._request_data import Part, data_of_transaction, digest_of_parts
 from ._result_size import is_longer_than
 from ._transaction import Transaction
 
-_log: Final = logging.getLogger("aioraft.objects")
-
 _WHAT: Final = "the transaction"
-_NESTED: Final = (
-    "transact is called inside a transaction. The inner one takes effect in each run of the outer function, even if "
-    "that fails: pass `t` to the inner function, and use t.on there"
-)
 _OUTCOME_LOST: Final = (
     "the transaction may or may not be applied, because its outcome was lost: only a transaction with a `key` can be "
     "retried, with the same key, and is applied once in any case"
@@ -65,9 +59,11 @@ _OUTCOME_LOST: Final = (
 async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:
     """Run `function` until it commits, and return its result. `aioraft.sync` has this loop on the caller's thread."""
     try:
+        arguments = Arguments(function, args)
         with tracing.tracer.transaction(run.function):
             while (transaction := await run.begin()) is not None:
                 result = None
+                function, args = arguments.for_attempt()
                 with run:
                     if not inspect.isawaitable(running := function(transaction, *args)):
                         raise ConfigError(f"the function returned {describe_type(running)}: define it with `async def`")
@@ -75,9 +71,6 @@ async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tupl
                 if await run.commit(result):
                     return result
             return run.first_result
-    except RaftError as error:
-        run.errors.mention_direct_writes(error)
-        raise
     finally:
         run.close()
 
@@ -163,13 +156,13 @@ class Run:
     async def begin(self) -> Transaction | None:
         """Begin the next attempt. Return None if a call with the same key was applied, and set `first_result`."""
         previous = self._direct if self._attempt_count else None
+        if previous is None and (outer := TRANSACTIONS.get()) is not None:
+            await outer.check_write(self._log.id, "transact", "call the inner function itself, and pass `t` to it")
         expected = [] if previous is None else await self._prepare_rerun()
         self._contention.attempt_began_at = runtime.monotonic()
         self._attempt = Attempt(self._log, self._deadline, self.errors, expected)
-        self._direct = DirectCalls(self._attempt, previous)
+        self._direct = DirectCalls(self._attempt, self._holding, previous)
         self._attempt_count += 1
-        if self._direct.outer is not None:
-            self._direct.outer.warn(self._log, _NESTED)
         if (key := self._key) is not None:
             receipt = await self._attempt.reads.find_idempotency_record(key.key_digest, key.call_digests, key.request)
             if receipt is not None:
@@ -180,31 +173,31 @@ class Run:
         return Transaction(self._attempt)
 
     def __enter__(self) -> None:
-        self._token = DIRECT_CALLS.set(self._direct)
+        direct = self._direct
+        outer = self._attempt.outer
+        self._token = TRANSACTIONS.set(Transactions((direct,), (direct,)) if outer is None else outer.entering(direct))
 
     def __exit__(self, kind: object, error: BaseException | None, _: object) -> bool:
         """Swallow a conflict, which the function may have wrapped in another exception. `commit` then returns False."""
+        self._direct.is_function_running = False
         if kind is not GeneratorExit:  # an abandoned coroutine is closed in another context
-            DIRECT_CALLS.reset(self._token)
+            TRANSACTIONS.reset(self._token)
         return self._attempt.reads.has_conflict and isinstance(error, Conflict | Exception | BaseExceptionGroup)
 
     async def commit(self, result: object) -> bool:
         """Commit the attempt, whose function has returned `result`. Return False if the function must run again."""
         attempt, contention = self._attempt, self._contention
+        if self._direct.joined_count:
+            await self._direct.wait_for_joined_calls()
         attempt.has_ended = True
         if attempt.reads.has_conflict:
             return False
         if attempt.unfinished_count:
-            raise ConfigError(f"the transaction's function did not await all its calls; {self.errors.denial()}")
+            raise ConfigError("the transaction's function did not await all its calls; nothing was written")
         if not attempt.steps.encoded:
             self._end_without_entry()
             return True
         self._check_deadline()
-        if self._direct.reads:
-            try:
-                await self._direct.protect_reads()
-            except Conflict:
-                return False
         if contention.age is None:
             seen_index = attempt.reads.index or attempt.reads.backend.route.started_driver().applied
             contention.age = seen_index, next(self._log.numbers)
@@ -223,18 +216,17 @@ class Run:
         if decision.verdict is not Verdict.APPLIED:
             await self._handle_rejection(decision, age)
             return False
-        if self._direct.outer is not None:
-            self._direct.outer.note_nested(attempt)
+        self._direct.end(has_committed=True)
         return True
 
     def close(self) -> None:
         self._contention.leave_wait_queue()
         if self._attempt_count:
-            self._attempt.has_ended = True
+            self._direct.end(has_committed=False)
 
     def _check_deadline(self) -> None:
         if self._deadline.seconds() == 0:
-            raise self._contention.timeout_error(self._attempt)
+            raise self._contention.timeout_error()
 
     async def _propose(self, age: Age, result: object) -> Decision:
         """Propose the attempt's reads and steps as one entry, and return what the replicas have made of it."""
@@ -266,8 +258,7 @@ class Run:
         """End a transaction that has only read. All its reads are from one state, so the log need not check them."""
         if self._holding is not None:
             claim_of(self._holding, self._log.id)  # raises if the lock is lost
-        if self._direct.outer is not None:
-            self._direct.outer.note_nested(self._attempt)
+        self._direct.end(has_committed=True)
 
     def _keep_for_retries(self, result: object) -> tuple[bytes | None, bytes]:
         """Return the encoded result that the commit carries, or None, and the description of its type."""
@@ -330,25 +321,11 @@ class Run:
     async def _prepare_rerun(self) -> list[EncodedCall]:
         """Wait until the next attempt may begin, and return the calls that it should fetch with its first read."""
         failed = self._attempt
+        self._direct.end(has_committed=False)
         # If its keys change between its reads, a transaction that reads them one by one could fail for ever.
         self._prefetches |= failed.reads.has_conflict
         await self._contention.before_next_attempt(failed)
         self._check_deadline()
         self._log.id.home.transactions.reruns += 1
         tracing.tracer.note_rerun(self._attempt_count)
-        self._log_repeated_writes()
         return failed.prefetchable_calls if self._prefetches else []
-
-    def _log_repeated_writes(self) -> None:
-        """Log, once for each command, that a rerun repeats a write without `t.on`.
-
-        A `UsageWarning` has named the line before. The log says that it has now done harm.
-        """
-        for target, command, _ in self._direct.writes:
-            if target._home._aioraft_log is self._log and (target._name, command) not in self._log.repeated_writes:
-                self._log.repeated_writes.add((target._name, command))
-                _log.warning(
-                    "a transaction is being retried, and its write without t.on is not rolled back: %s.%s",
-                    target._name,
-                    command,
-                )

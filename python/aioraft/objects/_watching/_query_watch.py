@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any, ParamSpec, TypeVar, overload
 
-from ..._binding._config import DEFAULT_TIMEOUT, Duration, check_timeout
+from ..._binding._config import Duration, check_timeout
 from ..._binding._errors import NodeClosedError, ReadTimeoutError, safe_repr
 from ..._binding._log._route import Route
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._failure_backoff import with_failure_backoff
-from ..._binding._runtime._transaction_context import DIRECT_CALLS
+from ..._binding._runtime._transaction_context import independent_calls
 from ..._binding._wire._outcomes import digest_of
 from .._classes._commands import Query, QueryCall
 from .._classes._replicated import Replicated
-from ._waiting import Limit, wait_at
+from ._waiting import Limit, check_wait, wait_at
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -62,17 +62,15 @@ async def wait_until(query: Any, /, *args: Any, timeout: Any = None, stale: Any 
     timeout = check_timeout(timeout)
     is_local = stale or timeout == 0
     watch = _QueryWatch[Any](query, args, kwargs, None, None if is_local else Deadline(timeout))
-    target, name = split_query(query, Replicated)
-    if (direct := DIRECT_CALLS.get()) is not None and (log := target._home._aioraft_log) is not None:
-        read = direct.before_query(log, target, name)
-        if read != log.query and (result := await read((target, name, args, kwargs), DEFAULT_TIMEOUT, False)):
-            return result  # otherwise the awaited change makes a transaction run again that overwrites it (rule X7)
+    if not stale:
+        check_wait(split_query(query, Replicated)[0], "wait_until")
     # No node answers a client within a timeout of 0.
     if timeout == 0 and (result := await query(*args, stale=True, **kwargs)):
         return result
     async with Limit(timeout):
-        while not (result := await watch.read()):  # a node cannot always determine whether a value is true
-            pass
+        with independent_calls():  # a stale wait may run in a transaction
+            while not (result := await watch.read()):  # a node cannot always determine whether a value is true
+                pass
         return result
     if not is_local and watch.current_route is None:
         raise ReadTimeoutError(
@@ -116,6 +114,7 @@ class _QueryWatch(AsyncIterator[R]):
         """The route that has passed the read barrier."""
 
     async def __anext__(self) -> R:
+        check_wait(self._owner, "watch_query")
         try:
             return await self.read()
         except NodeClosedError:

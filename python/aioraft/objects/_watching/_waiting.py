@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from ..._binding._runtime._failure_backoff import with_failure_backoff
+from ..._binding._runtime._transaction_context import TRANSACTIONS
 from ..._binding._wire._entries import epoch_of
 from ..._core import DriverHandle
 from .._classes._replicated import Replicated
@@ -44,6 +45,7 @@ class Waiters:
         home = self._owner._home
         if home._aioraft_open_log is None or home._backend is None:
             raise home._aioraft_refusal("Waiters.wait")
+        check_wait(self._owner, "Waiters.wait")
         future = home._backend.future()
         self.waiting[future] = None
         try:
@@ -105,6 +107,12 @@ def current(owner: Awaited) -> Awaited:
     if log is None or route is None or not log.base.can_move or (route.is_remote and route.is_open):
         return owner
     return cast(Awaited, log.current().own(owner))
+
+
+def check_wait(owner: Replicated, what: str) -> None:
+    """Raise `ConfigError` in a transaction's function, whose snapshot never changes and whose writes are not sent."""
+    if (transactions := TRANSACTIONS.get()) is not None and (log := owner._home._aioraft_log) is not None:
+        transactions.check_read(log.id, what, "wait before or after the transaction")
 
 
 def wait_at(owner: Awaited, wait: Callable[[Awaited], Awaitable[T]]) -> Awaitable[T]:

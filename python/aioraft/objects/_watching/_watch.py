@@ -22,7 +22,7 @@ from .._classes._replicated import Replicated
 from .._codec._immutable import are_immutable
 from .._log._remote_wait import RemoteWait
 from ._shared_read import SharedRead
-from ._waiting import Changes, Cursor, Update, V, current, wait_at
+from ._waiting import Changes, Cursor, Update, V, check_wait, current, wait_at
 
 _STEP: Final = "_watch_step"
 """The query of `Dict` that a watcher's read stands for."""
@@ -146,6 +146,7 @@ class Watch(AsyncIterator[Update[V]]):
 
         After an `UnreadableValueError` the iteration can continue, and the updates omit the unreadable keys.
         """
+        check_wait(self._source.owner, "Dict.watch")
         try:
             while not self._buffer:
                 if self._cursor.last_key is not None or self._cursor.is_behind:

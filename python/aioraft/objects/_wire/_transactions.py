@@ -236,5 +236,5 @@ def custom_command_error(what: str) -> ConfigError:
     """Return the error for a command of a custom class in a transaction."""
     return ConfigError(
         f"{what} cannot be part of a transaction: only the commands of ready-made objects can be tried first. Keep "
-        "this data in a Dict or another ready-made object, or call the command outside of the transaction"
+        "this data in a Dict or another ready-made object, or call the command before or after the transaction"
     )

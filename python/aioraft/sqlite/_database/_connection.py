@@ -25,6 +25,7 @@ from ..._binding._runtime._failure_backoff import (
     methods_with_failure_backoff,
 )
 from ..._binding._runtime._tracing import tracing
+from ..._binding._runtime._transaction_context import TRANSACTIONS
 from ._errors import RowCountError, note_row, sql_error_in
 from ._format import MARKER_LEVEL, Table, decode_answer, marked
 from ._keys import keyed_request
@@ -198,6 +199,8 @@ class Connection:
         An SQL error of the node is raised as the `sqlite3` exception that a local database would raise.
         """
         node = self._node
+        if (transactions := TRANSACTIONS.get()) is not None:
+            await transactions.check_write(node._log.id, "an SQL write", "use batch for an SQL transaction")
         command = request.encode()
         keyed = None if key is None else keyed_request(request.steps, key, fingerprint)
         if self._migrated_log is not node._log:

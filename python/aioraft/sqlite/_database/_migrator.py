@@ -36,6 +36,7 @@ from ..._binding._errors import (
 from ..._binding._runtime import runtime
 from ..._binding._runtime._futures import ignore_failure
 from ..._binding._runtime._tasks import start_task
+from ..._binding._runtime._transaction_context import independent_calls
 from ._errors import MigrationError, SQLError, sql_error_in
 from ._format import MARKER_LEVEL, decode_answer, marked
 from ._migration_backoff import read_backoff, store_backoff
@@ -153,7 +154,8 @@ class Migrator:
         if task is None:
             self._warn_of_skipped_programs()
         if task is None or (task.done() and runtime.monotonic() >= self._recheck_at_s):
-            task = self._task = start_task(self._migrate(), name="aioraft: migrations")
+            with independent_calls():
+                task = self._task = start_task(self._migrate(), name="aioraft: migrations")
             ignore_failure(task)
         return task
 

@@ -260,12 +260,12 @@ def test_an_assertion_fails_the_test_although_the_process_survives_it(place, err
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("is_declared", "words"), [(True, "without t.on"), (False, "no node")])
+@pytest.mark.parametrize(("is_declared", "words"), [(True, "cannot be part of the transaction"), (False, "no node")])
 def test_a_slip_in_the_handler_of_a_job_fails_the_test(is_declared, words):
     async def main():
         @aioraft.transactional
         async def count(t, _):
-            await hits.add()
+            await aioraft.using(hits, key="once").add()
 
         jobs, hits = Queue[int](), Counter()
         async with aioraft.Node.from_env(objects={"jobs": jobs, "hits": hits if is_declared else Counter()}):

@@ -2,10 +2,8 @@
 
 import asyncio
 import itertools
-import warnings
 from unittest import mock
 
-import aioraft
 from aioraft.objects._transactions._read_scopes import narrowed
 from aioraft.objects._wire._key_ranges import Range
 from aioraft.testing import World
@@ -25,7 +23,7 @@ def between_its_keys(read, state, method, arguments, earlier):
     return read
 
 
-class CarelessTeller(Teller):
+class DirectTeller(Teller):
     async def _transfer(self, t, run):
         """Half of the transfers read an account, or both, without `t.on`."""
         if self._random.random() < 0.5:
@@ -34,7 +32,7 @@ class CarelessTeller(Teller):
         readers = self._random.sample([self._accounts, self._accounts, t.on(self._accounts)], 2)
         paying, paid = await asyncio.gather(*map(self._find, readers, keys))
         if paying is not None and paid is not None:
-            run.keys, run.is_careless = dict(zip(keys, (paying, paid), strict=True)), True
+            run.keys = dict(zip(keys, (paying, paid), strict=True))
             run.writes = {keys[0]: (0, run.name), keys[1]: (paid[0] + paying[0], run.name)}
         return None
 
@@ -49,8 +47,8 @@ BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items
         mock.patch("aioraft.objects._replica._transactions._reader.narrowed", between_its_keys),
         "phantom in its range",
     ),
-    "direct-reads-forgotten": (
-        mock.patch("aioraft.objects._transactions._direct_calls.DirectCalls._record_reads", lambda *_: None),
+    "direct-reads-stay-outside": (
+        mock.patch("aioraft.objects._transactions._direct_calls.DirectCalls.is_for", lambda *_: False),
         "is_serializable",
     ),
     "changes-not-undone": (
@@ -69,7 +67,7 @@ def run(seed):
         banks = home.groups("banks", make_bank, **({} if process.machine.is_client else {"replicas": 3}))
 
         async def teller():
-            return CarelessTeller(await banks.open("bank"), process.random, names.__next__, notes.append)
+            return DirectTeller(await banks.open("bank"), process.random, names.__next__, notes.append)
 
         async def repeat(step, pause):
             async for _ in process.rounds(pause):
@@ -87,5 +85,4 @@ def run(seed):
         assert not problems, problems[0]
         assert counts["transactions"]
 
-    with warnings.catch_warnings(action="ignore", category=aioraft.UsageWarning):
-        return World(seed, processes=4, clients=1, main=bank).run(seconds=30, check=is_serializable)
+    return World(seed, processes=4, clients=1, main=bank).run(seconds=30, check=is_serializable)
