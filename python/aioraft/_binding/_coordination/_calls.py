@@ -131,7 +131,8 @@ class CoordinationCalls:
 
         The first tick fires immediately, and later ticks at multiples of `interval` after it. They follow cluster time,
         the clock by which the leader timestamps log entries. It continues after restarts, and stops while there is no
-        quorum. Use the same arguments on all nodes.
+        quorum. Use the same arguments on all nodes. While a timer runs, another one with its name and a different
+        interval raises `ConfigError` when it starts on the same node, client or group.
 
         Each tick is claimed by one node, once. A tick is missed if no node can take it when it is due, because a node
         has just died, or is still processing the previous tick. `missed` controls what happens then:
@@ -174,7 +175,7 @@ class CoordinationCalls:
         If the wall clock was ahead and is set back, the next tick follows the corrected time. After a correction of up
         to a minute, the timer instead waits until the clock has passed the last tick again. Ticks that ran while the
         clock was ahead do not run a second time, unless the node that ran them stopped before the correction. A client
-        uses its own wall clock.
+        uses the time of its node.
 
         Requires the `cron` extra, and raises `ConfigError` without it. Otherwise it behaves like `every`.
         """

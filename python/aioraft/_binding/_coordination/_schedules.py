@@ -30,6 +30,11 @@ class Schedule(Protocol):
     ticks_at_once: bool
     """Whether the timer ticks as soon as it begins; otherwise it waits for the next scheduled time."""
 
+    @property
+    def identity(self) -> object:
+        """A value that is equal for two schedules of one `kind` if they are the same."""
+        ...
+
     def after(self, last: int) -> int:
         """Return the tick after `last`."""
         ...
@@ -58,6 +63,10 @@ class Interval:
 
     def __init__(self, seconds: float) -> None:
         self._step = max(1, round(seconds * SECOND_NS))
+
+    @property
+    def identity(self) -> object:
+        return self._step
 
     def after(self, last: int) -> int:
         """Return the tick one interval after `last`."""
@@ -104,6 +113,10 @@ class Cron:
                 f"cron({safe_repr(expression)}): {error}; it takes minute, hour, day of the month, month and day of "
                 "the week, such as '*/5 * * * *'"
             ) from error
+
+    @property
+    def identity(self) -> object:
+        return self.marked(0)
 
     def after(self, last: int) -> int:
         """Return the first matching time after `last`. Raises `ConfigError` if the expression never matches."""

@@ -15,7 +15,7 @@ import itertools
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias, cast
 
 from .._background._handler_loops import LoopTask
 from .._background._supervisor import Handler
@@ -23,9 +23,11 @@ from .._background._test_clock import calendars, skipped_ns, time_listeners
 from .._config import Duration
 from .._errors import (
     AppliedWithoutResultError,
+    ConfigError,
     LockLostError,
     NodeClosedError,
     RaftError,
+    ReadTimeoutError,
     ReentrantCallError,
 )
 from .._log._claims import CLAIM_ENDED, Claim, default_note
@@ -39,6 +41,8 @@ from ._tick_retention import interval_ns, keep_ns, mark_of
 Missed: TypeAlias = Literal["skip", "run"]
 """The policy for ticks that no node could claim when they were due, or whose node died while processing them: see
 `Node.every`."""
+
+_TimersByName: TypeAlias = "weakref.WeakValueDictionary[tuple[str, str], weakref.WeakSet[Timer]]"
 
 # The longest sleep before the clock is read again: the loop's clock stops while the machine sleeps, and the wall clock
 # can be set.
@@ -150,6 +154,13 @@ class Timer(AsyncIterator[Tick]):
         self._body: CancelScope | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
         self._now = (0, 0)  # cluster time, and this machine's clock at that moment
+        self._host_time: tuple[int, int] | None = None
+        """For `cron` on a client: its host's time of day, and this machine's steady clock at that moment."""
+        self._user: asyncio.Task[object] | None = None
+        """The task that has last called `run`, or asked for a tick itself."""
+        self._is_in_run = False
+        self._namesakes: weakref.WeakSet[Timer] | None = None
+        """The timers of this log, kind and name that were used."""
         # Set by `_record_run`: the tick since which this node has run all ticks, and wall-clock time minus `steady_ns`.
         self._unbroken_run: tuple[int, int] | None = None
         # For `aioraft.testing.advance`:
@@ -197,9 +208,12 @@ class Timer(AsyncIterator[Tick]):
                 self._release_idle()
 
         loops, group = self._log.id
+        self._begin_use()
+        self._is_in_run = True
         try:
             await loops.run(f"the timer {self._name!r}", group, step)
         finally:
+            self._is_in_run = False
             if self._body is None:
                 self._release_idle()
 
@@ -214,6 +228,8 @@ class Timer(AsyncIterator[Tick]):
         """
         if self._has_waiter:
             raise ReentrantCallError(f"two tasks wait for the timer {self._name!r} concurrently: create one per task")
+        if not self._is_in_run:
+            self._begin_use()
         self._has_waiter = True
         self._set_idle_timeout(None)
         try:
@@ -234,6 +250,26 @@ class Timer(AsyncIterator[Tick]):
         finally:
             self._has_waiter = False
 
+    def _begin_use(self) -> None:
+        """Raise `ConfigError` if another schedule runs under this name here. One of the two would never get a tick."""
+        self._user = asyncio.current_task()
+        by_name = cast("_TimersByName", self._log.attachments.setdefault(Timer, weakref.WeakValueDictionary()))
+        # Each timer keeps the set of its name alive.
+        self._namesakes = by_name.setdefault((self._schedule.kind, self._name), weakref.WeakSet())
+        self._namesakes.add(self)
+        for other in self._namesakes:
+            if other is not self and other._is_running and other._schedule.identity != self._schedule.identity:
+                raise ConfigError(
+                    f"the timer {self._name!r} is already running here with another schedule, and only one of them "
+                    "would get ticks: give each schedule its own name"
+                )
+
+    @property
+    def _is_running(self) -> bool:
+        """Whether a task is using this timer. A cancelled one does not count: its successor may start at once."""
+        is_in_use = self._is_in_run or self._has_waiter or self._body is not None
+        return is_in_use and self._user is not None and not self._user.cancelling()
+
     async def _next(self) -> Tick:
         """Acquire the timer's lock if necessary, then sleep until a tick is due, claim it, and return it.
 
@@ -252,6 +288,7 @@ class Timer(AsyncIterator[Tick]):
             if self._is_time_stale:
                 self._is_time_stale = False
                 await self._claim_tick(self._records[0], 0)
+            await self._read_host_time(self._records[0].claim)
             unfinished = await self._follow_wall_clock()
             if unfinished is not None:
                 return unfinished
@@ -280,6 +317,7 @@ class Timer(AsyncIterator[Tick]):
             return Tick(self, claim, record.last, token, self._scheduled(record.last))
         if not record.last and not self._schedule.ticks_at_once:
             # Record when the timer began. If this node fails, the next holder then knows which ticks were missed.
+            await self._read_host_time(claim)
             began = self._scheduled(self._time())
             began = self._schedule.marked(began) if len(self._records) == 1 else began + covered_s
             await self._claim_tick(record, began, is_done=True)
@@ -354,12 +392,15 @@ class Timer(AsyncIterator[Tick]):
     def _time(self) -> int:
         """Return the current time on the schedule's clock.
 
-        For `cron` it is the wall clock, corrected by this node's skew and by the time that tests have skipped. For
+        For `cron` it is a node's wall clock, corrected by its skew and by the time that tests have skipped. For
         `every` it is the cluster time of the last reply, plus the time since.
         """
         if not self._schedule.is_replicated:
             # `calendars` is empty outside of tests.
             skipped = skipped_ns(self._log.id.home) if calendars else 0
+            if self._host_time is not None:
+                now, received_at = self._host_time
+                return now + runtime.steady_ns() - received_at + skipped
             return runtime.wall_ns() - self._claims.clock_ahead_ns() + skipped
         now, received_at = self._now
         return now + runtime.steady_ns() - received_at
@@ -383,6 +424,21 @@ class Timer(AsyncIterator[Tick]):
         raise self._lost_error()
 
     # Corrections of the wall clock
+
+    async def _read_host_time(self, claim: Claim) -> None:
+        """On a client, request the time that `cron` follows. Raises `LockLostError`.
+
+        `_follow_wall_clock` would take the lag of a client's own clock for a correction, and repeat ticks (rule L2).
+        """
+        if self._schedule.is_replicated:
+            return
+        log = self._log
+        while not claim.is_lost:
+            with contextlib.suppress(ReadTimeoutError):
+                now = await log.read(lambda seconds: log.nearest.host_time_ns(seconds), max(0.0, claim.seconds_left()))
+                self._host_time = None if now is None else (now, runtime.steady_ns())
+                return
+        raise self._lost_error()
 
     async def _follow_wall_clock(self) -> Tick | None:
         """If the wall clock was set back behind the last tick, continue in a new record, and drop records that are no

@@ -138,6 +138,10 @@ class Route(abc.ABC):
         """Return the decoder for the result type that the state machine declares, if calls here return its classes."""
         return None
 
+    async def host_time_ns(self, seconds: float | None) -> int | None:
+        """Return the time of day of a session's host; None if this process must use its own clock, as a node does."""
+        return None
+
     @abc.abstractmethod
     async def key_lifetime(self, deadline: Deadline) -> float:
         """Return for how many seconds the cluster is to remember an idempotency key."""

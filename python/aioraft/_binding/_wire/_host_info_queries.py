@@ -52,6 +52,10 @@ class LifetimeOfKeys(NamedTuple):
     """For how long does the node remember idempotency keys? The answer is its `Config.key_lifetime`."""
 
 
+class TimeOfDay(NamedTuple):
+    """What time do the node's `cron` timers use? The answer is its wall clock less its skew, in nanoseconds."""
+
+
 class ListContents(NamedTuple):
     """What is the node's inventory? A listing takes several iterations of the event loop, so the answer is either
     `Contents`, or the ticket with which to ask again. The first ticket is 0.
@@ -102,6 +106,7 @@ NodeQuery: TypeAlias = (
     | StaysReady
     | HasCode
     | LifetimeOfKeys
+    | TimeOfDay
     | ListContents
     | Operate
 )
@@ -129,6 +134,8 @@ def encode_query(query: NodeQuery | ReplicaQuery) -> bytes:
             return ABOUT_NODE + b"h" + json.dumps(code).encode()
         case LifetimeOfKeys():
             return ABOUT_NODE + b"k"
+        case TimeOfDay():
+            return ABOUT_NODE + b"t"
         case ListContents(ticket):
             return ABOUT_NODE + b"c%d" % ticket
         case Operate(call):
@@ -170,5 +177,10 @@ def decode_node_query(data: bytes) -> NodeQuery | ReplicaQuery:
     if text.startswith("?"):
         kind, _, name = text[1:].partition("/")
         return HasGroup(kind, name)
-    without_arguments: dict[str, NodeQuery] = {"!": HasReplicas(), "k": LifetimeOfKeys(), "r": ProbeReadiness()}
+    without_arguments: dict[str, NodeQuery] = {
+        "!": HasReplicas(),
+        "k": LifetimeOfKeys(),
+        "r": ProbeReadiness(),
+        "t": TimeOfDay(),
+    }
     return without_arguments[text] if text in without_arguments else WhyStopped(int(text))

@@ -9,6 +9,7 @@ import asyncio
 import itertools
 import math
 import time
+import types
 from typing import Any
 
 import pytest
@@ -17,11 +18,13 @@ import aioraft
 from aioraft._binding._coordination import _tick_retention, _timer
 from aioraft._binding._coordination._schedules import Interval
 from aioraft._binding._log._claims import Claims
+from aioraft._binding._runtime import runtime
 from aioraft.coordination import Missed, Tick
 from aioraft.testing.plugin import RaftCluster
 from tests.support.beside import beside, for_ever
 from tests.support.driver_help import DEADLINE, outcome
 from tests.support.machines import Adder
+from tests.support.shops import PLACES, shops
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
@@ -317,3 +320,61 @@ async def test_cron_follows_the_clock_of_the_majority(
     async with raft_cluster(1, Adder) as cluster:
         tick = await asyncio.wait_for(anext(cluster.nodes[0].cron("* * * * * *", name="second")), DEADLINE)
         assert abs(tick.scheduled - date.true_ns() / 1e9) < 5
+
+
+async def test_a_client_whose_clock_is_far_behind_repeats_no_cron_tick(
+    raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def next_tick(calls: aioraft.Calls[int]) -> float:
+        timer = calls.cron("* * * * * *", name="second")
+        async with await asyncio.wait_for(anext(timer), DEADLINE) as tick:
+            pass
+        timer._release()
+        return tick.scheduled
+
+    date = Date(monkeypatch)
+    async with raft_cluster(1, Adder) as cluster, cluster.connect() as client:
+        await next_tick(client)
+        date.ahead_s = DAY_S
+        last = await next_tick(client)
+        # Only the timer reads this clock, so the node's stays correct.
+        lagging = types.SimpleNamespace(wall_ns=lambda: date() - DAY_S * 10**9, steady_ns=runtime.steady_ns)
+        monkeypatch.setattr(_timer, "runtime", lagging)
+        assert await next_tick(client) > last
+
+
+# Schedules that share a name
+
+
+async def work(tick: Tick) -> None:
+    pass
+
+
+@pytest.mark.parametrize("place", [pytest.param(place, marks=pytest.mark.slow) for place in PLACES[1:]] + PLACES[:1])
+async def test_a_second_schedule_under_a_running_name_raises(place: str) -> None:
+    async with shops(place) as it:
+        calls = it.own.calls
+        running = [calls.every(60, name="report"), calls.cron("0 3 * * *", name="report")]
+        running += [
+            calls.every(60, name="report"),
+            it.other.calls.every(5, name="report"),
+            calls.every(5, name="other"),
+        ]
+        async with beside(*(timer.run(work) for timer in running)):
+            await asyncio.sleep(1)
+            with pytest.raises(aioraft.ConfigError, match="'report'"):
+                await calls.every(5, name="report").run(work)
+            with pytest.raises(aioraft.ConfigError, match="'report'"):
+                await anext(calls.cron("0 4 * * *", name="report"))
+
+
+async def test_another_schedule_may_follow_one_that_was_cancelled_or_left(raft_cluster: RaftCluster) -> None:
+    async with raft_cluster(1, Adder) as cluster:
+        node = cluster.nodes[0]
+        old = asyncio.create_task(node.every(60, name="report").run(work))
+        await asyncio.sleep(0.1)
+        old.cancel()
+        left = node.every(0.1, name="report", ttl=1)
+        await asyncio.wait_for(anext(left), DEADLINE)
+        await asyncio.wait_for(anext(node.every(0.2, name="report")), DEADLINE)
+        assert old.cancelled()
