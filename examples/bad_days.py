@@ -1,9 +1,9 @@
-"""A shop that sells a seat twice despite its lock, and the seed that shows it: `python examples/bad_days.py`."""
+"""A shop that charges an order twice when it retries, and the seed that shows it: `python examples/bad_days.py`."""
 
 import asyncio
-import contextlib
 import functools
 import logging
+import uuid
 from typing import Any
 
 import aioraft
@@ -11,40 +11,44 @@ from aioraft.objects import List
 from aioraft.testing import SimulationError, World
 
 
-async def shop(*, is_mended: bool) -> None:
-    sold = List[int]()
-    async with aioraft.Node.from_env(objects={"sold": sold}) as node:
+async def shop(*, is_fixed: bool) -> None:
+    charged = List[str]()
+    async with aioraft.Node.from_env(objects={"charged": charged}) as node:
+        await node.ready()
         while True:
-            with contextlib.suppress(aioraft.RaftError):
-                async with node.lock("box office", ttl=2) as grant:
-                    seat = await sold.size() + 1
-                    await asyncio.sleep(0.2)  # the customer pays
-                    if is_mended:
-                        await sold.append(seat, holding=grant)
-                    else:  # this write may be on its way for longer than the lock lasts
-                        await sold.append(seat)
+            order = uuid.uuid4().hex[:8]
+            while True:
+                try:
+                    if is_fixed:
+                        await aioraft.using(charged, key=order).append(order, timeout=1)
+                    else:  # a write that has timed out may still be applied
+                        await charged.append(order, timeout=1)
+                    break
+                except (aioraft.NotCommittedError, aioraft.OutcomeUnknownError):
+                    await asyncio.sleep(0.1)
+            await asyncio.sleep(0.2)  # the next customer arrives
 
 
-async def no_double_sale(node: aioraft.Node[Any]) -> None:
-    seats = await List[int].on(node, "sold").items()
-    twice = sorted({seat for seat in seats if seats.count(seat) > 1})
-    assert not twice, f"the seats {twice} were sold twice"
+async def no_double_charge(node: aioraft.Node[Any]) -> None:
+    orders = await List[str].on(node, "charged").items()
+    twice = sorted({order for order in orders if orders.count(order) > 1})
+    assert not twice, f"the orders {twice} were charged twice"
 
 
-def bad_day(seed: int, *, is_mended: bool) -> None:
-    world = World(seed, processes=3, main=functools.partial(shop, is_mended=is_mended))
-    world.run(seconds=30, faults=["partition"], check=no_double_sale)
+def bad_day(seed: int, *, is_fixed: bool) -> None:
+    world = World(seed, processes=3, main=functools.partial(shop, is_fixed=is_fixed))
+    world.run(seconds=30, faults=["partition"], check=no_double_charge)
 
 
 def main() -> None:
     logging.disable()  # the nodes report every fault
     for seed in range(1, 201):
         try:
-            bad_day(seed, is_mended=False)
+            bad_day(seed, is_fixed=False)
         except SimulationError as error:
             print(error)
-            bad_day(seed, is_mended=True)
-            print(f"With holding=, seed {seed} passes.")
+            bad_day(seed, is_fixed=True)
+            print(f"With an idempotency key, seed {seed} passes.")
             return
 
 
