@@ -188,6 +188,8 @@ class RaftError(Exception):
 
     _lacks_object = False
     """Whether the program has given the call's object to no node or client. Trying again will not help."""
+    _is_misuse = False
+    """Whether the program has a bug for which a simulation fails its test, even if the program survives the error."""
 
     def __str__(self) -> str:
         # Subclasses keep further attributes in `args`, so that pickling and copying work. The first is the message.

@@ -394,7 +394,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         Cancellation stops the wait, but not the proposal.
         """
         try:
-            if (transactions := TRANSACTIONS.get()) is not None:
+            if self._log.has_transactions and (transactions := TRANSACTIONS.get()) is not None:
                 await transactions.check_write(self._log.id, "propose")
             keyed = None
             if key is not None:
@@ -626,7 +626,7 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
         - `NodeClosedError`, `FatalError`.
         """
         log = self._log
-        if (transactions := TRANSACTIONS.get()) is not None and not stale:
+        if log.has_transactions and not stale and (transactions := TRANSACTIONS.get()) is not None:
             transactions.check_read(log.id, "a query of the state machine", "call it first, or pass stale=True")
         data = question if type(question) is bytes else _to_bytes("query", question)
         if result is None and needs is None and not (tracing.is_on or log.can_move):

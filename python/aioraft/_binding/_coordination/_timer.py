@@ -253,7 +253,8 @@ class Timer(AsyncIterator[Tick]):
     def _begin_use(self) -> None:
         """Raise `ConfigError` if another schedule runs under this name here. One of the two would never get a tick."""
         self._user = asyncio.current_task()
-        by_name = cast("_TimersByName", self._log.attachments.setdefault(Timer, weakref.WeakValueDictionary()))
+        empty: _TimersByName = weakref.WeakValueDictionary()
+        by_name = cast("_TimersByName", self._log.attachments.setdefault(Timer, empty))
         # Each timer keeps the set of its name alive.
         self._namesakes = by_name.setdefault((self._schedule.kind, self._name), weakref.WeakSet())
         self._namesakes.add(self)

@@ -84,10 +84,12 @@ TRANSACTIONS: Final[ContextVar[Transactions | None]] = ContextVar("aioraft: tran
 
 
 def cannot_join_error(what: str, remedy: str) -> ConfigError:
-    return ConfigError(
+    error = ConfigError(
         f"{what} cannot be part of the transaction whose function is running: {remedy}. To run it separately on every "
         "attempt, put it inside `with aioraft.outside_transaction():`"
     )
+    error._is_misuse = True
+    return error
 
 
 @contextlib.contextmanager

@@ -144,7 +144,7 @@ class Unattached:
         error = NodeClosedError(
             f"{what}: the object belongs to no node yet: Node(..., objects={{'its name': it}}), or connect() likewise"
         )
-        error._lacks_object = True
+        error._lacks_object = error._is_misuse = True
         return error
 
 

@@ -19,33 +19,37 @@ import functools
 import io
 import itertools
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import Any, Final, cast
+from typing import Any, Final, Generic, TypeVar, cast
 
 from ..._binding._errors import ConfigError, describe_type
 from ..._binding._runtime._transaction_context import TRANSACTIONS, setting
 from .._tables._scan import Scan
 from ._request_data import data_of_transaction
 
+R = TypeVar("R")
+
 _ENDLESS: Final = (itertools.count, itertools.cycle)
 """No attempt can use these up."""
 
 
-class Arguments:
+class Arguments(Generic[R]):
     """The function of a transaction with its arguments, including those of a `partial`."""
 
-    def __init__(self, function: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    def __init__(self, function: Callable[..., R], args: tuple[Any, ...]) -> None:
         self._function = function
         self._args = args
         self._is_retry = False
         self._sources: dict[int, _Source] = {}
         """By the ID of each iterator among the arguments."""
-        if type(function) is functools.partial:
-            args = *args, *function.args, *function.keywords.values()
+        self._partial = cast("functools.partial[R]", function) if type(function) is functools.partial else None
+        if self._partial is not None:
+            args = *args, *self._partial.args, *self._partial.keywords.values()
         for value in args:
-            if hasattr(type(value), "__next__") or hasattr(type(value), "__anext__"):
+            kind = cast("type[object]", type(value))
+            if hasattr(kind, "__next__") or hasattr(kind, "__anext__"):
                 self._sources[id(value)] = _source_of(value)
 
-    def for_attempt(self) -> tuple[Callable[..., Any], tuple[Any, ...]]:
+    def for_attempt(self) -> tuple[Callable[..., R], tuple[Any, ...]]:
         """Return the function and arguments of the next attempt. Raises `ConfigError` if it would miss items."""
         function = self._function
         if self._is_retry:
@@ -59,22 +63,21 @@ class Arguments:
         def renew(value: object) -> object:
             return renewed.get(id(value), value)
 
-        if type(function) is functools.partial:
-            keywords = {name: renew(value) for name, value in function.keywords.items()}
-            function = functools.partial(function.func, *map(renew, function.args), **keywords)
+        if (partial := self._partial) is not None:
+            keywords = {name: renew(value) for name, value in partial.keywords.items()}
+            function = functools.partial(partial.func, *map(renew, partial.args), **keywords)
         return function, tuple(map(renew, self._args))
 
     def _check_captured(self) -> None:
         """Raise `ConfigError` if the function has an iterator that `for_attempt` cannot replace."""
-        function: Any = self._function
-        code = getattr(function.func if type(function) is functools.partial else function, "__code__", None)
+        code = getattr(self._function if self._partial is None else self._partial.func, "__code__", None)
         if code is not None and ("next" in code.co_names or "anext" in code.co_names):
             return  # it takes single items, such as IDs, and each attempt may have new ones
-        for path, value, _ in data_of_transaction(function, self._args, b""):
+        for path, value, _ in data_of_transaction(self._function, self._args, b""):
             # A path with a slash leads to the data of another function.
             if "/" not in path and id(value) not in self._sources:
                 for item in _with_members(value):
-                    if _is_replayable(item) or type(item) is Scan:
+                    if _is_replayable(item) or _is_scan(item):
                         raise _used_up_error(item, "pass it to transact as an argument, or make it a list")
 
 
@@ -97,6 +100,10 @@ def _is_replayable(value: object) -> bool:
     if kind.__module__ not in ("builtins", "itertools") or kind in _ENDLESS:
         return False
     return hasattr(kind, "__next__") or hasattr(kind, "__anext__")
+
+
+def _is_scan(value: object) -> bool:
+    return type(value) is Scan
 
 
 def _used_up_error(iterator: object, remedy: str) -> ConfigError:

@@ -141,6 +141,7 @@ class Run:
         seconds: float | None,
     ) -> None:
         self._log = log
+        log.base.has_transactions = True
         self.function = function
         self._key = key
         self._holding = holding

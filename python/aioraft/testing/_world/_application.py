@@ -56,7 +56,7 @@ class Application:
         def check_handler_error(error: BaseException) -> None:
             """Fail the run, unless the exception is one that an outage can cause, or is in `restarts_after`."""
             for leaf in leaf_exceptions(error):
-                is_outage = not leaf._lacks_object if isinstance(leaf, RaftError) else isinstance(leaf, TimeoutError)
+                is_outage = not leaf._is_misuse if isinstance(leaf, RaftError) else isinstance(leaf, TimeoutError)
                 if not is_outage and not isinstance(leaf, process._context.restarts_after):
                     process._scheduler.fail("no handler fails", f"a handler in {process} raised {leaf!r}", leaf)
 

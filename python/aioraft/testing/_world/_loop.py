@@ -132,7 +132,7 @@ class Loop(asyncio.BaseEventLoop):
         pytest = sys.modules.get("pytest")
         kinds = (AssertionError, pytest.fail.Exception) if pytest else (AssertionError,)
         for leaf in leaf_exceptions(error):
-            is_misuse = isinstance(leaf, UsageWarning) or (isinstance(leaf, RaftError) and leaf._lacks_object)
+            is_misuse = isinstance(leaf, UsageWarning) or (isinstance(leaf, RaftError) and leaf._is_misuse)
             if is_misuse or isinstance(leaf, kinds):
                 check = "aioraft is used correctly" if is_misuse else "every assertion holds"
                 self._world.fail(check, f"{what} in {self.name} raised {leaf!r}", leaf)

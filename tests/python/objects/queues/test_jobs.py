@@ -126,11 +126,11 @@ async def test_wrong_arguments_change_nothing():
 
 @virtual
 @pytest.mark.asyncio
-@pytest.mark.filterwarnings("ignore::aioraft.UsageWarning")
 async def test_submit_in_a_transaction_reads_nothing_and_with_a_key_returns_the_first_id():
     async def three(t):
         ids = [await t.on(jobs).submit(it, ordering_key="k") for it in range(3)]
-        await jobs.put(9)  # it would be refused after a read
+        with aioraft.outside_transaction():
+            await jobs.put(9)  # after a read, it would cause a conflict
         return ids
 
     async def skip_one(t):
