@@ -33,6 +33,7 @@ from .._wire._transactions import (
     STEPS_MAX,
     Answer,
     Ask,
+    Read,
     custom_command_error,
     has_draft,
 )
@@ -72,6 +73,8 @@ class Attempt:
         """The calls whose results did not depend on the steps. The next attempt can prefetch them."""
         self.unanswered: EncodedCall | None = None
         """The call whose request to a replica is in flight. After a `Conflict`, that is the call which has met it."""
+        self.newest_read: tuple[EncodedCall, Read] | None = None
+        """The last call that has read the state, and on what its result depends."""
         self.results = _ResultMemory()
         self._deadline = deadline
         self._task_id = id(asyncio.current_task(deadline.loop))
@@ -212,9 +215,9 @@ class Attempt:
             self.prefetchable_calls.append(call)
         prefetched = self.prefetch.answers.get(self.prefetch.key_of(call)) if self.prefetch.answers else None
         answer = prefetched or await self._fetch(call, step_count)
-        self.reads.newest = answer.read
         if answer.read is not None:  # None: the result follows from the attempt's own steps
             self.reads.add(answer.read, call.subject)
+            self.newest_read = call, answer.read
             if answer.read.scope in RANGE_SCOPES:
                 self.reads.ranges_digest += hash(answer.result)
         if answer.error is not None:

@@ -27,7 +27,7 @@ from .._log._backend import Call
 from .._ready_made_bases import ready_made_base
 from .._wire._transactions import Read
 from ._attempt import Attempt
-from ._prefetch import subject_of
+from ._prefetch import EncodedCall, subject_of
 from ._read_scopes import may_change
 
 Send: TypeAlias = Callable[[], Coroutine[Any, Any, Any]]
@@ -35,7 +35,7 @@ Send: TypeAlias = Callable[[], Coroutine[Any, Any, Any]]
 
 _POLL_READS: Final = 3
 _POLL_S: Final = 1.0
-"""A function that reads the same data so many times, over so many seconds, is probably waiting for it to change."""
+"""A function that makes the same query so many times, over so many seconds, is probably waiting for it to change."""
 
 
 class _Write(NamedTuple):
@@ -60,8 +60,8 @@ class DirectCalls:
         """How many calls have joined the attempt, and are in flight."""
         self._progress: asyncio.Event | None = None
         """Set when the last joined call ends, and at the outcome. It exists only while a task waits for that."""
-        self._repeats: dict[Read, tuple[int, float]] = {}
-        """For each read of a direct query: how often it was made, and since when."""
+        self._repeats: dict[tuple[str, str, bytes], tuple[int, float]] = {}
+        """For each direct query, by its object, name and arguments: how often it was made, and since when."""
         self._outside_writes: list[_Write] = []
         """The writes outside the transaction that may have changed what it had read."""
         self._invalidated: list[tuple[Read, Any]] = [] if earlier is None else earlier._invalidated_reads()
@@ -88,10 +88,11 @@ class DirectCalls:
 
     async def _join(self, call: Call, *, is_query: bool) -> Any:
         self.joined_count += 1
+        earlier_read = self._attempt.newest_read
         try:
             result = await self._attempt.call(call if is_query else self._without_guards(call), wants_result=True)
-            if is_query and self._attempt.reads.newest is not None:
-                await self._notice_polling(self._attempt.reads.newest)
+            if is_query and (newest := self._attempt.newest_read) is not earlier_read and newest is not None:
+                await self._notice_polling(*newest)
         except Exception:
             await back_off_after_failures()
             raise
@@ -117,19 +118,20 @@ class DirectCalls:
             raise cannot_join_error(f"{signature.what} with its own fence", "pass that holding= to transact")
         return target, command, args, kwargs
 
-    async def _notice_polling(self, read: Read) -> None:
+    async def _notice_polling(self, query: EncodedCall, read: Read) -> None:
         """Keep a loop that waits for a change from reading the attempt's snapshot for ever.
 
         Once the data has changed, this raises `Conflict`, and the next attempt sees the change.
         """
         now = runtime.monotonic()
-        count, since = self._repeats.get(read, (0, now))
-        self._repeats[read] = count + 1, since
+        key = query.target._name, query.method, query.data
+        count, since = self._repeats.get(key, (0, now))
+        self._repeats[key] = count + 1, since
         if count + 1 < _POLL_READS:
             return
         await asyncio.sleep(0)  # a node answers the reads of a transaction without waiting
         if now - since >= _POLL_S:
-            self._repeats[read] = count + 1, now
+            self._repeats[key] = count + 1, now
             if self._attempt.steps.encoded:  # the loop may be waiting for the effect of these
                 self._attempt.errors.raise_if_expired()
             await self._attempt.reads.confirm(read)

@@ -58,8 +58,6 @@ class ReadSet:
         """All reads show the state after this entry. None before the first read."""
         self.subjects: dict[Read, Any] = {}
         """Each read, with the first argument of its call: the key or prefix as the function has written it."""
-        self.newest: Read | None = None
-        """What the last call has read; None if its result followed from the attempt's own steps."""
         self.ranges_digest = 0
         """A digest of the results of all reads of a range. It shows whether another attempt has seen the same."""
         self.has_conflict = False

@@ -146,6 +146,20 @@ async def test_a_loop_that_polls_sees_the_change(place):
         assert await it.own.hits.value() == 1
 
 
+async def test_a_slow_report_is_not_taken_for_a_loop_that_polls():
+    async def report(t):
+        for position in range(4):
+            seen.append(await it.own.seats.get((position, "a")))
+            await it.own.stock.get("unchanged")
+            await it.other.stock.put("other", 1)
+            await asyncio.sleep(1)
+
+    async with shops() as it:
+        seen = []
+        await it.own.calls.transact(report)
+        assert len(seen) == 4
+
+
 async def test_a_loop_that_polls_for_the_effect_of_its_own_write_times_out():
     async def function(t):
         job = await it.own.mails.submit("a")
