@@ -134,7 +134,7 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_node_whose_file_is_locked_stops_and_applies_the_entry_after_its_restart",
         "test_which_exceptions_stop_the_node",
     ),
-    "a leader is partitioned with `holding=term` proposals in flight": (
+    "a leader is partitioned while proposals of `lead` are in flight": (
         "test_a_deposed_leader_does_not_write_after_its_successor",
     ),
     "`apply` takes over a second per entry": (

@@ -145,6 +145,11 @@ def is_under_term(holding: Holding | None, log: LogId) -> bool:
     return any(isinstance(claim, TermClaim) for claim in (*_running_claims(log), getattr(holding, "_claim", None)))
 
 
+def is_automatic(holding: Holding, log: LogId) -> bool:
+    """Whether `holding` fences the writes of the current code to `log` even if they do not name it."""
+    return any(claim is getattr(holding, "_claim", None) for claim in _running_claims(log))
+
+
 def _running_claims(log: LogId) -> list[Lease]:
     return [body.claim for body in FENCED_BODIES.get() if not body.has_ended and body.claim.log == log]
 

@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Generator
 from contextvars import ContextVar
 from typing import Final, Protocol, TypeVar
 
+from ._context_variables import setting
+
 T = TypeVar("T")
 
 
@@ -77,12 +79,8 @@ def unfenced() -> Generator[None]:
     Such a write may follow those of the next holder. `holding=`, and locks that the block takes itself, still fence it.
     It is the same in `aioraft.sync`.
     """
-    token = FENCED_BODIES.set(())
-    try:
+    with setting(FENCED_BODIES, ()):
         yield
-    finally:
-        with contextlib.suppress(ValueError):  # an abandoned coroutine is closed in another context
-            FENCED_BODIES.reset(token)
 
 
 async def await_unfenced(call: Awaitable[T]) -> T:

@@ -6,6 +6,7 @@ import contextlib
 import pytest
 
 import aioraft
+import aioraft.limits
 import aioraft.sqlite
 from aioraft._binding._runtime._fenced_bodies import FENCED_BODIES
 from aioraft.coordination import DistributedLock
@@ -229,6 +230,20 @@ async def test_a_body_can_save_its_work_while_its_node_closes():
         with pytest.raises(aioraft.LockLostError, match="was lost before"):
             await holding
         assert await hits(cluster.nodes[1]).value() == 1
+
+
+async def test_a_call_that_joins_a_transaction_may_name_the_lock_around_it():
+    async with single_node() as node, node.lock("a", TTL_S) as grant:
+        assert await node.transact(lambda _: hits(node).add(holding=grant)) == 1
+        await end_unnoticed(grant)
+        await assert_refused(node.transact(lambda _: hits(node).add(holding=grant)))
+
+
+async def test_a_rate_limit_counts_under_a_lost_lock():
+    async with single_node() as node, node.lock("a", TTL_S) as grant:
+        await end_unnoticed(grant)
+        storage = aioraft.limits.AsyncStorage(node=node, counts=node.objects["rows"])
+        assert await storage.incr("ann", 60) == 1
 
 
 async def test_a_job_can_end_under_a_lost_lock():
