@@ -28,7 +28,8 @@ class Wakeups:
     """
 
     def __init__(self, owner: Replicated, count_units: Callable[[], float]) -> None:
-        self._count_units = count_units
+        self._owner = owner
+        self._count_in_state = count_units
         self._waiters = Waiters(owner)
         self._ends: deque[float] = deque()
         """When each open turn ends."""
@@ -95,6 +96,11 @@ class Wakeups:
         if self._ends:
             self._ends.popleft()
         self.wake()
+
+    def _count_units(self) -> float:
+        """Return the number of units. A replica that has ended has none: if its group has moved, its state is gone."""
+        driver = self._owner._home._progress.driver
+        return self._count_in_state() if driver is None or driver.stopped is None else 0
 
     def _count_free(self) -> float:
         """Return how many turns can be given now."""
