@@ -683,11 +683,17 @@ class Attributes:
         table.update(dict(rows))  # encodes the values by the declared type
         return table
 
+    def check_assigned(self, target: Replicated, names: set[str]) -> None:
+        """Raise `ConfigError` if one of these attributes has no value."""
+        for name in sorted(name for name in names if not hasattr(target, name)):
+            place = "__init__" if name in self.state else "__init__ or load"
+            raise ConfigError(f"{type(target).__name__}.{name} is declared and has no value: set it in {place}")
+
     def check(self, target: Replicated) -> None:
         """Raise `ConfigError` unless a new object has a value of the right type for each attribute."""
         kind = type(target).__name__
-        for name in sorted(name for name in self.names if not hasattr(target, name)):
-            raise ConfigError(f"{kind}.{name} is declared and has no value: set it in __init__")
+        has_own_load = not self.members["load"].__module__.startswith("aioraft.")
+        self.check_assigned(target, self.state if has_own_load else self.names)  # `Objects` checks again after `load`
         for name, read in self.fields.items():
             try:
                 read(self.writers[name](getattr(target, name)))
