@@ -1,13 +1,13 @@
 """Client managers for python-socketio, backed by a `Topic`. Requires `pip install 'aioraft[socketio]'`.
 
 ```python
-emitted = Topic[str](max_age=600, max_bytes=16 << 20)  # one of the node's objects
+emitted = Topic[str]()  # one of the node's objects
 server = socketio.AsyncServer(client_manager=aioraft.socketio.AsyncManager(emitted))
 ```
 
 A server receives the other servers' events once and in order, even across a failover. In an outage `emit` logs an error
 and returns, as with Redis. A server that falls behind the topic's retention logs an error, and continues with new
-messages.
+messages. The topic retains at most 16 MiB of events, unless it declares `max_bytes`.
 """
 
 # The library has no types.
@@ -28,9 +28,8 @@ from socketio.async_pubsub_manager import AsyncPubSubManager
 from socketio.pubsub_manager import PubSubManager
 
 from ._binding._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
-from ._binding._runtime._accept_sync_nodes import SyncObject
 from ._binding._runtime._transaction_context import outside_of_transactions
-from ._binding._usage_warnings import warn_of_usage
+from .objects._topics._messages import BOUNDED
 
 if TYPE_CHECKING:
     from . import objects, sync
@@ -45,16 +44,6 @@ _FIRST_WAIT_S: Final = 3.0
 
 This is longer than an election. After it there is an outage, in which clients still get their own server's events.
 """
-
-
-def _warn_if_unbounded(topic: objects.Topic[str]) -> None:
-    made = topic._unwrapped() if isinstance(topic, SyncObject) else topic
-    backend = made._home._backend
-    if not made._declared_limits.max_bytes and (backend is None or backend.declares(made._name)):
-        warn_of_usage(
-            "this topic keeps events that no client waits for, and they can fill the store: limit it, as in "
-            "Topic[str](max_age=600, max_bytes=16 << 20)"
-        )
 
 
 @contextlib.contextmanager
@@ -95,7 +84,6 @@ class AsyncManager(AsyncPubSubManager):  # type: ignore[misc]
     """The name shown in python-socketio's log."""
 
     def __init__(self, topic: objects.Topic[str], **options: Any) -> None:
-        _warn_if_unbounded(topic)
         super().__init__(**options)
         self._topic, self._cursor, self._admits = topic, _Cursor(), asyncio.Event()
 
@@ -110,7 +98,7 @@ class AsyncManager(AsyncPubSubManager):  # type: ignore[misc]
 
     async def _publish(self, data: object) -> None:
         with _publishing():
-            await self._topic.publish(self.json.dumps(data), self.channel)
+            await self._topic.publish(self.json.dumps(data), self.channel, BOUNDED)
 
     async def _listen(self) -> AsyncIterator[str]:
         while True:
@@ -130,7 +118,6 @@ class Manager(PubSubManager):  # type: ignore[misc]
     """The name shown in python-socketio's log."""
 
     def __init__(self, topic: sync.Topic[str], **options: Any) -> None:
-        _warn_if_unbounded(topic)
         super().__init__(**options)
         self._topic, self._cursor, self._admits = topic, _Cursor(), threading.Event()
 
@@ -143,7 +130,7 @@ class Manager(PubSubManager):  # type: ignore[misc]
 
     def _publish(self, data: object) -> None:
         with _publishing():
-            self._topic.publish(self.json.dumps(data), self.channel)
+            self._topic.publish(self.json.dumps(data), self.channel, BOUNDED)
 
     def _listen(self) -> Iterator[str]:
         while True:

@@ -161,10 +161,6 @@ class Backend(abc.ABC):
         `WatchedObjectQueries.next` explains `seen`.
         """
 
-    def declares(self, name: str) -> bool:
-        """Whether this process has made that object. A client that has only found it does not know its limits."""
-        return True
-
     def answers_at(self, index: int) -> ReplicaReader | None:
         """Return this replica for a client in this process; None unless it is healthy and has applied entry `index`."""
         return None

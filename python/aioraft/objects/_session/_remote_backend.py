@@ -157,9 +157,6 @@ class RemoteBackend(Backend):
 
     # Its objects
 
-    def declares(self, name: str) -> bool:
-        return name in self._given
-
     def find(self, kind: type[Replicated], name: str) -> Replicated:
         """Return the object called `name`. If there is none with the type parameters of `kind`, create it."""
         cls: Any = typing.get_origin(kind) or kind

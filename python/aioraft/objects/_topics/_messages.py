@@ -18,6 +18,10 @@ from .._collections._value_signature import V
 
 END: Final = "\0"
 
+BOUNDED: Final = "\0bounded"
+"""The context by which a Socket.IO manager limits a topic that declares no `max_bytes`. A declaration would not do: a
+manager may be created on a client, or after its node has started. The previous release takes it for any context."""
+
 ORIGIN: Final = "0" * 28
 """The position of a topic before its first message."""
 

@@ -14,6 +14,7 @@ import aioraft.limits
 import aioraft.socketio
 import aioraft.sync
 from aioraft.objects import Dict, Topic
+from aioraft.objects._topics import _topic
 from aioraft.testing import Cluster
 from tests.support.deployments import Deployment
 from tests.support.machines import Kept
@@ -149,17 +150,20 @@ async def test_a_manager_listens_before_its_first_client_and_reports_a_gap(caplo
         await manager.thread
 
 
-@pytest.mark.filterwarnings("error::aioraft.UsageWarning")
-async def test_a_manager_warns_if_its_topic_is_known_to_have_no_limit_of_bytes(tmp_path):
-    blocking = aioraft.sync.Node.from_env(objects={"it": Topic[str]()}, data_dir=tmp_path)
-    with pytest.warns(aioraft.UsageWarning, match="max_bytes"):
-        aioraft.socketio.Manager(blocking.object(Topic[str], "it"))
-    await asyncio.to_thread(blocking.close)
-    with pytest.warns(aioraft.UsageWarning, match="max_bytes"):
-        aioraft.socketio.AsyncManager(Topic[str](max_age=600))
-    async with Deployment(None, it=lambda: Topic[str](max_bytes=1000)) as cluster, cluster.connect() as client:
-        aioraft.socketio.AsyncManager(cluster[1])
-        aioraft.socketio.AsyncManager(Topic[str].on(client, "it"))
+@pytest.mark.virtual
+@pytest.mark.parametrize(
+    ("max_bytes", "level", "retained"),
+    [(0, 10, 2), (1 << 20, 10, 5), (0, 255, 5)],
+    ids=["by default", "a declared limit wins", "not before the gate"],
+)
+async def test_a_manager_bounds_its_topic(monkeypatch, max_bytes, level, retained):
+    monkeypatch.setattr(_topic, "_BOUNDED_BYTES", 3000)
+    monkeypatch.setattr(_topic, "RELEASE_LEVEL", level)
+    async with Deployment(None, it=lambda: Topic[str](max_bytes=max_bytes)) as cluster, cluster.connect() as client:
+        manager = aioraft.socketio.AsyncManager(Topic[str].on(client, "it"), write_only=True)
+        for _ in range(5):
+            await manager.emit("tick", "x" * 1000)
+        assert await cluster[1].size() == retained
 
 
 @pytest.mark.virtual
