@@ -3,8 +3,7 @@
 CACHES = {"default": {"BACKEND": "django_cache.ClusterCache", "LOCATION": "node-1:7400,node-2:7400,node-3:7400"}}
 
 The nodes need a dictionary for it, which evicts what was written longest ago:
-`Node(..., objects={"django": Dict[bytes](max_bytes=256 << 20, maxsize=200_000)})`. Give both limits: `max_bytes` does
-not count the overhead of each key, so small values alone could take eight times as much memory.
+`Node(..., objects={"django": Dict[bytes](max_bytes=256 << 20)})`.
 
 All aliases in CACHES share that dictionary. Give each its own `KEY_PREFIX`: `clear()` removes only the keys of that
 prefix, so clearing the pages keeps the sessions.

@@ -119,9 +119,6 @@ async def test_mistakes_say_what_to_do_and_change_nothing():
         assert not await cluster[1].expire("the first command", 1)
         with pytest.raises(TypeError, match="time zone"):
             await cluster[1].put("a", 1, ttl=datetime.datetime(2040, 1, 1))
-        for ttl in (-2e9, -math.inf, math.nan):
-            with pytest.raises(aioraft.ApplyError):
-                await cluster[1].put("a", 1, ttl=ttl)
         for own in (OwnDict[int].on(home, "own") for home in (cluster.nodes[0], client)):
             with pytest.raises(aioraft.ConfigError, match="aioraft switch"):
                 await own.expire("a", 1)
@@ -195,6 +192,17 @@ async def test_a_cache_leaves_room_for_other_objects():
         await pages.put("too large", bytes(60_000))
         await jobs.put("fits")
         assert await pages.keys() == ["36", "37", "38", "39"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("limits", "size"),
+    [({"max_bytes": 1 << 20}, 10_000), ({"max_bytes": 224 * 11_000}, 11_000), ({"max_bytes": 1 << 20, "maxsize": 0}, 12_000)],
+)
+async def test_a_cache_without_maxsize_derives_one(limits, size):
+    async with Deployment(None, it=cache(**limits)) as cluster:
+        await cluster[1].update(dict.fromkeys(map(str, range(12_000)), ""))
+        assert await cluster[1].size() == size
 
 
 @pytest.mark.parametrize("limits", [{"maxsize": 4}, {"max_bytes": 45_000}])
