@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import math
 import re
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
@@ -26,7 +27,6 @@ from ..._binding._codec._values import (
     raw,
     writer,
 )
-from ..._binding._config import as_seconds
 from ..._binding._errors import ConfigError, MemoryLimitError, describe_type
 from ..._binding._hook_detection import signature_of
 from ..._binding._memory import check_read
@@ -34,7 +34,7 @@ from ..._binding._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._core import weigh_msgpack
 from .._codec._memory_overhead import Surplus, surplus_of
 from .._evolution._convert._stored_results import PackedSchema, is_typed, packed_schema_of, result_decoder
-from .._wire._expiry import ttl_on_wire
+from .._wire._expiry import seconds_on_wire, ttl_on_wire
 from ._memory_estimate import SMALL_BYTES, check_decodable
 
 
@@ -108,8 +108,8 @@ class Signature:
     unfiltered: Signature | None = None
     """Set on the copy of a query that hides overdue keys."""
     ttl_at: int | None = None
-    seconds_at: Sequence[int] = ()
-    """The positions of a ready-made method's other durations. Entries have them in seconds."""
+    seconds_at: Sequence[tuple[int, str, float]] = ()
+    """The position, name and lowest value of a ready-made method's other durations. Entries have them in seconds."""
     result_at: int | None = None
     """The position of the argument that a ready-made command returns."""
     expected_at: int | None = None
@@ -199,9 +199,9 @@ class Signature:
         try:
             if (at := self.ttl_at) is not None and args[at] is not None:
                 args = *args[:at], ttl_on_wire(args[at]), *args[at + 1 :]
-            for at in self.seconds_at:
-                if type(args[at]) is not float:
-                    args = *args[:at], as_seconds(args[at]), *args[at + 1 :]
+            for at, name, least in self.seconds_at:
+                if type(args[at]) is not float or not least <= args[at] < math.inf:
+                    args = *args[:at], seconds_on_wire(name, args[at]), *args[at + 1 :]
             data = self._validate_and_write(args)
             if len(data) > SMALL_BYTES:
                 check_decodable(data, self.what, self.surplus)

@@ -31,6 +31,7 @@ from .._evolution._convert._translation import Misfit
 from .._evolution._describe._error_hints import WHOLE_VALUE
 from .._evolution._describe._key_types import has_members
 from .._watching._waiting import Update
+from .._wire._expiry import least_seconds
 from ._unknown_keys import raise_for_unknown_keys
 
 K = TypeVar("K")
@@ -90,7 +91,9 @@ class ValueSignature(Signature):
         self._encoded_hints = {name: _encoded(hint, known) for name, hint in hints.items()}
         self._is_command = is_command
         self.ttl_at = [*self.hints].index("ttl") if "ttl" in self.hints else None
-        self.seconds_at = [at for at, name in enumerate(self.hints) if hints[name] is float]
+        self.seconds_at = [
+            (at, name, least_seconds(name)) for at, name in enumerate(self.hints) if hints[name] is float
+        ]
         if (count := getattr(function, "_former_count", None)) is not None:
             later = tuple(self.defaults[name] for name in [*self.hints][count:])
             self.decode = self.check = self._check_written = with_short_calls(count, encoder()(later), self.decode)

@@ -8,7 +8,7 @@
 | `_announcements` | defines the entry in which a node describes its build |
 | `_transactions` | defines the requests, entries and answers of transactions |
 | `_registry` | defines the entries that change the registry |
-| `_expiry` | encodes a `ttl`, which may be a date |
+| `_expiry` | checks and encodes durations, and a `ttl`, which may be a date |
 | `_key_ranges` | encodes the ranges of keys that transactions read |
 | `_queries` | defines the requests of clients about objects |
 | `_row_pages` | defines the rows of an object as operators see them |

@@ -1,12 +1,13 @@
-"""Encodes the `ttl` of a `Dict` for an entry.
+"""Checks and encodes the `ttl` of a `Dict`, and the durations of a `Queue`, for an entry.
 
-It is a float in every format, and earlier releases refuse a negative one. So dates and "keep" are negative numbers, far
-beyond any that a mistaken subtraction gives.
+A `ttl` is a float in every format, and earlier releases refuse a negative one. So dates and "keep" are negative
+numbers, far beyond any that a mistaken subtraction gives.
 """
 
 from __future__ import annotations
 
 import datetime
+import math
 from typing import Final, Literal, NamedTuple
 
 from ..._binding._config import as_seconds
@@ -30,7 +31,31 @@ def ttl_on_wire(ttl: object) -> object:
         if ttl.utcoffset() is None:
             raise ValueError("its ttl is a date without a time zone: give it one, as datetime.now(UTC) does")
         return min(max(ttl.timestamp(), 1.0), _DATE_MAX) * _DATE_FACTOR
-    return _KEEP if isinstance(ttl, str) and ttl == "keep" else as_seconds(ttl)
+    if isinstance(ttl, str) and ttl == "keep":
+        return _KEEP
+    seconds = as_seconds(ttl)
+    if isinstance(seconds, (int, float)) and not 0 < seconds < math.inf:
+        is_encoded = ttl_from_wire(seconds) != seconds and not math.isnan(seconds)  # a call may be encoded again
+        if not is_encoded:
+            raise ValueError(f"its ttl is {seconds} seconds: give a positive, finite number, or None for no expiry")
+    return seconds
+
+
+def seconds_on_wire(name: str, duration: object) -> object:
+    """Return the argument `name` of a queue's command as an entry carries it. Raises ValueError."""
+    seconds = as_seconds(duration)
+    if not isinstance(seconds, (int, float)):  # the codec refuses it
+        return seconds
+    if name == "delay" and seconds < 0:  # it is overdue, as after `delay=due - now`
+        return 0.0
+    if not least_seconds(name) <= seconds < math.inf:
+        raise ValueError(f"its argument {name} is {seconds} seconds: give a positive, finite number")
+    return seconds
+
+
+def least_seconds(name: str) -> float:
+    """Return the lowest valid value of the duration `name`. A lease must be longer than zero."""
+    return 0.0 if name in ("delay", "keep") else math.ulp(0.0)
 
 
 def ttl_from_wire(ttl: float) -> float | Date | Literal["keep"]:

@@ -117,7 +117,7 @@ async def test_a_result_that_cannot_be_kept_does_not_repeat_its_job():
 @pytest.mark.asyncio
 async def test_wrong_arguments_change_nothing():
     async with shop() as (_, _, jobs):
-        for wrong in ({"id": ""}, {"id": "put:1"}, {"ordering_key": "k" * 1001}, {"keep": -1}, {"delay": float("nan")}):
+        for wrong in ({"id": ""}, {"id": "put:1"}, {"ordering_key": "k" * 1001}):
             with pytest.raises(aioraft.ApplyError):
                 await jobs.submit(1, **wrong)
         assert not any(getattr(jobs, table) for table in jobs._schema().tables)

@@ -247,7 +247,6 @@ async def test_x3_if_one_command_fails_none_is_applied(place: str) -> None:
     failing: list[tuple[Callable[[Transaction], Awaitable[object]], type[Exception]]] = [
         (lambda t: t.on(shop.mails).put("one too many"), OverflowError),
         (lambda t: t.write(shop.hits.add, 2**63), OverflowError),
-        (lambda t: t.on(shop.stock).put("b", 1, ttl=-1), ValueError),
         (lambda t: t.on(shop.stock).replace("x/", {"x/1": 1, "y": 2}), ValueError),
         (lambda t: t.on(shop.stock).increment("b", create=False), KeyError),
         (lambda t: t.on(shop.steps).set(0, 1), IndexError),
