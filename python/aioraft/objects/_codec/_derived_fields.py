@@ -22,7 +22,10 @@ from ..._binding._codec._record_construction import attempt
 from ..._binding._codec._schemas import Schema
 from ..._binding._codec._type_hints import field_names, hook_of, setter_of, style_of
 from ..._binding._codec._values import decoder, writer
+from ..._binding._wire._entries import RELEASE_LEVEL
+from ..._core import Entry
 from ._determinism import have_deterministic_hooks, is_vouched_for
+from ._hook_inputs import hooks_read_only_constants
 
 _log: Final = logging.getLogger("aioraft.objects")
 
@@ -58,15 +61,18 @@ class Deriver:
         self._read = decoder(schema.hint)
         self._write = writer(schema.hint)
         self._read_with_hooks = native_decoder(schema.hint) if schema.is_native else None
-        self._entry: object = None
+        self._entry: Entry | None = None
+        self._level = 0
+        """The stamp of `_entry`."""
         self._origins: dict[int, tuple[object, bytes | None]] = {}
 
-    def origin(self, entry: object, value: object, row: bytes | None) -> bytes | None:
+    def origin(self, entry: Entry, value: object, row: bytes | None) -> bytes | None:
         """Return the row with which `value` was first seen in this entry. Earlier entries must not count: a replica
         that has restored a snapshot does not know them.
         """
         if entry is not self._entry:
             self._entry, self._origins = entry, {}
+            self._level = entry._level
         if len(self._origins) > _ORIGINS_MAX:
             del self._origins[next(iter(self._origins))]
         return self._origins.setdefault(id(value), (value, row))[1]
@@ -100,7 +106,7 @@ class Deriver:
         for name in names:
             if not _agree(new, again, name):
                 _warn_once(cls, name, _VARIES)
-            elif not (is_vouched or _is_deterministic(self._schema)):
+            elif not (is_vouched or _is_deterministic(self._schema, not is_former and self._level >= RELEASE_LEVEL)):
                 _warn_once(cls, name, _UNPROVEN)
             elif not (is_vouched or _agree(value, before, name)):
                 _warn_once(cls, name, _KEPT)
@@ -113,9 +119,12 @@ class Deriver:
 
 
 @functools.lru_cache(1024)
-def _is_deterministic(schema: Schema) -> bool:
+def _is_deterministic(schema: Schema, is_stamped: bool) -> bool:
+    """Whether the hooks of a type may update fields. Entries without the release's stamp accept fewer (rule R2)."""
+    if not schema.is_native or any(it.is_set for it in schema.walk()):
+        return False
     classes = [part.cls for part in schema.walk() if part.style is not None or part.kind == "enum"]
-    return schema.is_native and not any(it.is_set for it in schema.walk()) and have_deterministic_hooks(classes)
+    return have_deterministic_hooks(classes) or (is_stamped and hooks_read_only_constants(classes))
 
 
 @functools.lru_cache(1024)

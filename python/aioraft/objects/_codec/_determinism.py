@@ -22,9 +22,9 @@ from ..._binding._errors import ConfigError, safe_repr
 
 F = TypeVar("F", bound=Callable[..., object])
 
-_HOOKS: Final = ("__post_init__", "__attrs_post_init__")
-_VARYING_BUILTINS: Final = {"frozenset", "getattr", "hash", "id", "open", "set"}
-_VARYING_METHODS: Final = {"astimezone", "timestamp"}
+HOOKS: Final = ("__post_init__", "__attrs_post_init__")
+VARYING_BUILTINS: Final = {"frozenset", "getattr", "hash", "id", "open", "set"}
+VARYING_METHODS: Final = {"astimezone", "timestamp"}
 _CONSTANTS: Final = (bool, bytes, float, int, str, type(None), decimal.Decimal, datetime.timedelta, re.Pattern)
 _PURE: Final[tuple[object, ...]] = (decimal, math, *_CONSTANTS, *filter(callable, vars(math).values()))
 
@@ -35,15 +35,15 @@ def deterministic(hook: F) -> F:
     ```python
     @aioraft.deterministic
     def __post_init__(self) -> None:
-        self.total = sum(self.prices) * RATES["eu"]
+        self.total = sum(self.prices) * tax_library.rate("eu")
     ```
 
     A `Table` then stores each record as the hook leaves it, even if a command has set such a field itself. Existing
     rows are updated once, at node startup. Changing the hook or its constants later counts as changing the commands
     that store these records. Raises `ConfigError` for any other function.
     """
-    if getattr(hook, "__name__", None) not in _HOOKS:
-        raise ConfigError(f"deterministic({safe_repr(hook)}): put it above a method {' or '.join(_HOOKS)}")
+    if getattr(hook, "__name__", None) not in HOOKS:
+        raise ConfigError(f"deterministic({safe_repr(hook)}): put it above a method {' or '.join(HOOKS)}")
     vars(hook)["_is_vouched_for"] = True
     return hook
 
@@ -67,7 +67,7 @@ class _BytecodeCheck:
 
     def __init__(self, classes: list[Any]) -> None:
         self._classes = {*classes}
-        self._names = set[str](_HOOKS)
+        self._names = set[str](HOOKS)
         self._seen = set[object]()
 
     def accepts_hooks(self) -> bool:
@@ -89,7 +89,7 @@ class _BytecodeCheck:
         self._seen.add(function)
         if hasattr(function, "_is_vouched_for"):
             return True
-        steps = [*_instructions(function.__code__)]
+        steps = [*instructions_of(function.__code__)]
         names = {it.argval for it in steps if it.opcode in dis.hasname}
         self._names |= names
         used = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
@@ -101,10 +101,10 @@ class _BytecodeCheck:
             if step.opname == "LOAD_GLOBAL":
                 if step.argval in function.__globals__:
                     used.append(function.__globals__[step.argval])
-                elif step.argval in _VARYING_BUILTINS or step.argval not in vars(builtins):
+                elif step.argval in VARYING_BUILTINS or step.argval not in vars(builtins):
                     return False
         is_closure = {*function.__code__.co_freevars} - {"__class__"}
-        return not (is_closure or names & _VARYING_METHODS) and all(self._accepts(it, names) for it in used)
+        return not (is_closure or names & VARYING_METHODS) and all(self._accepts(it, names) for it in used)
 
     def _accepts(self, value: Any, names: set[str]) -> bool:
         """Whether a global or default value is safe to use.
@@ -125,8 +125,8 @@ class _BytecodeCheck:
         return issubclass(cls, (enum.Enum, Exception))
 
 
-def _instructions(code: types.CodeType) -> Iterator[dis.Instruction]:
+def instructions_of(code: types.CodeType) -> Iterator[dis.Instruction]:
     yield from dis.get_instructions(code)
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
-            yield from _instructions(constant)
+            yield from instructions_of(constant)

@@ -1,6 +1,7 @@
 """`aioraft.deterministic`: a `Table` runs a hook whose code does not show that all replicas get the same result."""
 
 import dataclasses
+import os
 
 import pytest
 
@@ -8,7 +9,10 @@ import aioraft
 from aioraft.objects import Table
 from tests.support.rollouts import play
 
-RATES = {"eu": 2}
+
+def rate():
+    """Return 2, in a way that no check of the code can verify."""
+    return 2 + 0 * os.getpid()
 
 
 def shop(mark, *, extends=False):
@@ -19,7 +23,7 @@ def shop(mark, *, extends=False):
 
         @mark
         def __post_init__(self):
-            self.total = sum(self.prices) * RATES["eu"]
+            self.total = sum(self.prices) * rate()
 
     if extends:
 
