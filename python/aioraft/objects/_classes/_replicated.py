@@ -98,6 +98,11 @@ class Home(Protocol):
         """False while commands must behave as in format 6, so that all releases apply them alike (rule R2)."""
         ...
 
+    @property
+    def _aioraft_has_release_rules(self) -> bool:
+        """In a command: whether its entry has the release's stamp. Elsewhere: whether the next command's will."""
+        ...
+
     def _draw_salt(self) -> str:
         """In a command, once the command gate is open: return the same text on all replicas, and never again in any
         log.
@@ -126,6 +131,7 @@ class Unattached:
     _aioraft_open_log = None
     _aioraft_is_frozen = False
     _is_gate_open = True
+    _aioraft_has_release_rules = True
 
     def __init__(self) -> None:
         self._aioraft_unfinished: set[asyncio.Task[None]] = set()

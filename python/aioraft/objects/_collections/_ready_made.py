@@ -26,6 +26,7 @@ from .._tables._table import Table
 from .._wire._feature_levels import gated
 from ._caller_side_evaluation import compares, removes
 from ._collection import Collection
+from ._equal_keys import EqualKeys, canonical_form, canonical_row_key, has_several_spellings, is_canonical
 from ._unknown_keys import MembersSignature
 from ._value_signature import K, V
 
@@ -322,12 +323,12 @@ class Map(Collection[V], Generic[K, V]):
     """A dictionary whose keys can be numbers, tuples, dates, UUIDs or anything hashable:
     `seats = Map[tuple[int, str], str]()`.
 
-    Declare both types. Keys are equal if the codec encodes them identically, so 1 and 1.0 are different. For strings
-    there is `Dict`, which also has `ttl` and `watch`.
+    Declare both types. Equal keys of one type are one key, such as `Decimal("1.5")` and `Decimal("1.50")`, but 1 and
+    1.0 are different. For strings there is `Dict`, which also has `ttl` and `watch`.
     """
 
     _items: Table[str, tuple[K, V]]
-    """The key and the value, by the encoded key."""
+    """The key and the value, by the encoded key: see `_encode_key`."""
 
     @command
     @grows(copies=2, unless=_replaces_pair)
@@ -425,16 +426,28 @@ class Map(Collection[V], Generic[K, V]):
 
     def _put_all(self, pairs: Iterable[tuple[K, V]]) -> None:
         rows = [(at := self._encode_key(key), (key, self._items._over(at, value, key))) for key, value in pairs]
-        for at, row in rows:  # only now, because one may be refused
-            self._items[at] = row
+        for at, (key, value) in rows:  # only now, because one may be refused
+            self._items[at] = key if self._aioraft_equal_keys is None else self.__first_spelling(at, key), value
+
+    def __first_spelling(self, at: str, key: K) -> K:
+        """Return the key to store in the row `at`. As in a dict, an equal key does not replace it."""
+        is_other_row = at in self._items and at != self._write_key(key).decode("latin-1")
+        return self._items[at][0] if is_other_row else key
 
     def _get(self, key: K) -> V | None:
         found = self._items.get(self._encode_key(key))
         return None if found is None else found[1]
 
     def _encode_key(self, key: K) -> str:
-        """Return the encoded key as a string: the keys of a `Table` are strings or whole numbers."""
-        return self._write_key(key).decode("latin-1")
+        """Return the key of the row that has this key, or would get it. The keys of a `Table` are strings."""
+        encoded = self._write_key(key).decode("latin-1")
+        equal_keys = self._aioraft_equal_keys
+        return encoded if equal_keys is None else equal_keys.row_key(self._items, key, encoded)
+
+    def _aioraft_sole_row_key(self, key: K) -> str | None:
+        """Return the key of the only row by which a command can change this key; None if there may be several."""
+        at = self._encode_key(key)
+        return at if self._aioraft_equal_keys is None or is_canonical(at) or canonical_form(key) is None else None
 
     @functools.cached_property
     def _write_key(self) -> Callable[[object], bytes]:
@@ -442,20 +455,39 @@ class Map(Collection[V], Generic[K, V]):
         write = writer(hint)
         return (lambda key: in_utc(write(key))) if schema_of(hint).has_datetimes else write
 
+    @functools.cached_property
+    def _aioraft_equal_keys(self) -> EqualKeys | None:
+        """None if equal keys of the declared type always have equal encodings."""
+        hint, _ = self._schema().tables["_items"].__args__
+        return EqualKeys(self, hint, self._write_key) if has_several_spellings(schema_of(hint)) else None
+
     def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
-        """Encode the keys again: a key whose class has gained a field would not be found otherwise."""
         items = tables["_items"]
-        has_new_keys = False
-        for encoded, (key, _) in items._under("") if has_new_types else ():
-            if has_new_keys := self._encode_key(key) != encoded:
+        if has_new_types:
+            yield from self.__renew_row_keys(items)
+        if self._aioraft_equal_keys is not None:
+            for at in items:
+                self._aioraft_equal_keys.note_restored(at)
+                yield
+
+    def __renew_row_keys(self, items: Table[str, Any]) -> Iterator[None]:
+        """Encode the keys again: a key whose class has gained a field would not be found otherwise."""
+
+        def renewed(at: str, key: K) -> str:
+            canonical = canonical_row_key(key, self._write_key) if is_canonical(at) else None
+            return canonical or self._write_key(key).decode("latin-1")
+
+        for at, (key, _) in items._under(""):
+            if renewed(at, key) != at:
                 break
             yield
-        if has_new_keys:
-            old_rows = items._under("")
-            items.clear()
-            for _, (key, value) in old_rows:
-                items[self._encode_key(key)] = (key, value)
-                yield
+        else:
+            return
+        old_rows = items._under("")
+        items.clear()
+        for at, (key, value) in old_rows:
+            items[renewed(at, key)] = (key, value)
+            yield
 
 
 def _as_dict(pairs: Iterable[tuple[K, V]]) -> dict[K, V]:

@@ -98,6 +98,7 @@ class _SessionHome:
     _aioraft_is_frozen = False
     """Always false: `hide_state` refuses every use of a field."""
     _is_gate_open = True
+    _aioraft_has_release_rules = True
 
     def __init__(self, backend: RemoteBackend, session: Session) -> None:
         self._backend = backend

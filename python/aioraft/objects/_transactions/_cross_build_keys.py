@@ -25,8 +25,8 @@ def plain_key(target: Map[Any, Any] | Set[Any], key: Any) -> Any:
     """Return the key of the table for a read; None if another build might not understand it."""
     if _schema_unless_plain(target._schema()) is not None:
         return None
-    stored = target._encode_key(key) if isinstance(target, Map) else key
-    return stored if shortened(stored) == stored else None
+    stored = target._aioraft_sole_row_key(key) if isinstance(target, Map) else key
+    return stored if stored is not None and shortened(stored) == stored else None
 
 
 def converter_of(target: Any) -> Callable[[Any], Any] | None:

@@ -197,7 +197,11 @@ async def test_a_cache_leaves_room_for_other_objects():
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("limits", "size"),
-    [({"max_bytes": 1 << 20}, 10_000), ({"max_bytes": 224 * 11_000}, 11_000), ({"max_bytes": 1 << 20, "maxsize": 0}, 12_000)],
+    [
+        ({"max_bytes": 1 << 20}, 10_000),
+        ({"max_bytes": 224 * 11_000}, 11_000),
+        ({"max_bytes": 1 << 20, "maxsize": 0}, 12_000),
+    ],
 )
 async def test_a_cache_without_maxsize_derives_one(limits, size):
     async with Deployment(None, it=cache(**limits)) as cluster:

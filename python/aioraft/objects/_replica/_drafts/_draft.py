@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import copy
 import heapq
-from typing import Any
+from typing import Any, cast
 
 from ...._core import Entry, ReadyItems
 from ..._classes._replicated import Replicated, Unattached
-from ..._collections._ready_made import List
+from ..._collections._ready_made import List, Map
 from ..._queues._queue import Queue
 from ..._ready_made_bases import ready_made_base
 from ._overlay import Overlay
@@ -69,6 +69,8 @@ class Draft:
             table._rows = copy.deepcopy(rows) if self._base is List else Overlay(rows)
         if self._base is Queue:
             own["_ready"] = _DraftReady(real["_ready"], past_state)
+        elif self._base is Map:
+            own["_aioraft_equal_keys"] = cast("Map[Any, Any]", self._target)._aioraft_equal_keys
         return self._object
 
     __enter__ = begin

@@ -32,7 +32,7 @@ def _key_of(target: Any, query: str, arguments: Sequence[Any]) -> _Key:
     """Return the only key that a call of a query reads, or None if it may read anything."""
     if scope_of(target, query) != KEY or query not in ready_made_methods(target.__class__):
         return None
-    key = target._encode_key(arguments[0]) if ready_made_base(target.__class__) is Map else arguments[0]
+    key = target._aioraft_sole_row_key(arguments[0]) if ready_made_base(target.__class__) is Map else arguments[0]
     return key if type(key) in (str, int) else None
 
 
