@@ -45,7 +45,11 @@ class Announcements:
     ) -> bytes:
         """Return the announcement of this node. `more` has further attributes of an `Announcement`."""
         registry = self.registry
-        optional = {"limits": registry.local_limits, "base_migrations": registry.skipped_migrations.announced}
+        optional = {
+            "limits": registry.local_limits,
+            "base_migrations": registry.skipped_migrations.announced,
+            "queue_limits": registry.queue_limits.local,
+        }
         return encode_announcement(
             node=node,
             commands=self._local_commands,
@@ -88,6 +92,7 @@ class Announcements:
         if self.types.receive(node, announcement.types, announcement.former_members):
             self.agreed.clear()
         self.initial_fields.receive(announcement.initial_fields, announcement.types)
+        self.registry.queue_limits.receive(announcement, self.initial_fields.logged_values)
         if self.registry.receive(announcement):
             self.agreed.clear()
         return announcement
@@ -134,6 +139,7 @@ class Announcements:
             node: fingerprints for node, fingerprints in registry.member_fingerprints.items() if node in members
         }
         registry.accepted_defaults.forget_removed_members(members)
+        registry.queue_limits.forget_removed_members(members)
 
     def save(self) -> dict[str, Any]:
         """Return a part of a snapshot's head. Its keys are those that released versions read."""

@@ -41,6 +41,9 @@ RETRIED: Final = "retried"
 SUSPECT: Final = "suspect"
 """The marks of a job whose handler has raised, and of one that may kill its process. Others name a build."""
 
+LIMIT_FIELDS: Final = ("_maxsize", "_attempts_max")
+"""The fields that the arguments `maxsize` and `attempts` declare."""
+
 _LOST: Final = "its lease has ended: its worker has died, hangs, or has lost contact"
 
 _log: Final = logging.getLogger("aioraft.tasks")
@@ -182,10 +185,14 @@ class QueueState(Collection[V]):
     _consumers: Local[dict[tuple[str, ...], Wakeups]]
     """The waiting consumers, by the marks that they avoid."""
     _producers: Local[Wakeups]
+    _aioraft_declared_limits: Local[dict[str, int]]
+    """The arguments that `__init__` was given, by their `LIMIT_FIELDS`."""
 
-    def __init__(self, *, maxsize: int = 0, attempts: int = 0) -> None:
-        self._maxsize = maxsize
-        self._attempts_max = attempts
+    def __init__(self, *, maxsize: int | None = None, attempts: int | None = None) -> None:
+        self._maxsize = 0 if maxsize is None else maxsize
+        self._attempts_max = 0 if attempts is None else attempts
+        given = zip(LIMIT_FIELDS, (maxsize, attempts), strict=True)
+        self._aioraft_declared_limits = {field: limit for field, limit in given if limit is not None}
         self._ready = ReadyItems()
         self._deadlines = Deadlines(self, self._ends)
         self._producers = Wakeups(self, self._count_room)

@@ -52,6 +52,8 @@ class Announcement:
     """Whether the node refuses a new class that lacks a feature in use. Since format 7."""
     base_migrations: dict[str, BaseMigrations] = dataclasses.field(default_factory=dict[str, BaseMigrations])
     """For each stored class, by its name. Earlier releases list no classes."""
+    queue_limits: dict[str, dict[str, int]] = dataclasses.field(default_factory=dict[str, dict[str, int]])
+    """The limits that each of its queues declares, by their fields. Releases before level 10 list no queues."""
 
     # The rest makes an announcement carry a message of another kind.
 

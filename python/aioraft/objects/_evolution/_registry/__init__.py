@@ -15,6 +15,7 @@ them depends on the log alone, and builds with different types can run side by s
 | `_legacy_clients` | runs a method for the clients that name no schema |
 | `_subclass_queries` | runs the queries that a subclass adds, on decoded values |
 | `_accepted_defaults` | records the defaults with which each schema has run |
+| `_queue_limits` | finds and applies the edits of a queue's declared limits |
 | `_deregistration_guard` | refuses a new custom class that lacks a feature which the application uses |
 | `_skipped_migrations` | finds a new migration of a base class that a subclass would skip |
 | `_import_conversion` | converts the values of an exported file |

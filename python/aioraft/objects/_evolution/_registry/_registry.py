@@ -22,6 +22,7 @@ from ._accepted_defaults import AcceptedDefaults
 from ._declarations import declaration_of, replica_class
 from ._deregistration_guard import UsedFeatures
 from ._object_states import ObjectStates, has_rows
+from ._queue_limits import QueueLimits
 from ._registered_object import RegisteredObject, revision_of
 from ._skipped_migrations import SkippedMigrations
 
@@ -78,6 +79,7 @@ class Registry:
         """The index of the last announcement, once the registry is in use. An entry that depends on all members' builds
         carries the one that its proposer has seen, so that replicas notice if a member has restarted in between."""
         self.accepted_defaults = AcceptedDefaults()
+        self.queue_limits = QueueLimits(declared)
         self.used_features = UsedFeatures()
         self.skipped_migrations = SkippedMigrations(declared)
 
@@ -252,6 +254,7 @@ class Registry:
         if registered.local_declaration is not None:
             read_fields(target, self._initial_fields.fields[name])
         self._initial_fields.forget(name)
+        self.queue_limits.forget(name)
         self._update_targets()
         self._on_change(name, True)
 
@@ -293,6 +296,7 @@ class Registry:
         if self.member_limits or object_limits:
             saved |= {"limits": dict(sorted(self.member_limits.items())), "caches": object_limits}
         saved["accepted"] = self.accepted_defaults.save()
+        saved |= self.queue_limits.save()
         if self.skipped_migrations.save():
             saved["base_migrations"] = self.skipped_migrations.save()
         member_revisions = {name: registered.member_revisions for name, registered in objects.items()}
@@ -324,6 +328,7 @@ class Registry:
         for name, member_revisions in saved.get("members", {}).items():
             staged[name].update(staged[name].history, tuple(member_revisions))
         self.accepted_defaults.restore(saved["accepted"])
+        self.queue_limits.restore(saved)
         self.skipped_migrations.restore(saved.get("base_migrations", {}))
         self.states.restore(staged, dropped)
         self._update_targets()

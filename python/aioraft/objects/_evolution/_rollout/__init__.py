@@ -10,6 +10,7 @@ Nothing here is replicated, and no entry's effect depends on it. It decides only
 | `_compatibility` | accepts or refuses this build |
 | `_dry_run` | reads the stored values with a new schema, before that enters the log |
 | `_ambiguous_defaults` | finds the fields whose default for older values is unclear |
+| `_renamed_objects` | finds a new object that looks like a renamed one |
 | `_startup_warnings` | logs likely mistakes in an accepted build |
 | `_planner` | decides what to propose next, as a pure function |
 | `_registrar` | proposes what the planner has decided, and holds commands back until it is applied |

@@ -1,7 +1,7 @@
 """`CompatibilityCheck`: accepts or refuses this node's build, and the types of its clients, for one log.
 
 A build is checked only here, and only on what the log has not accepted yet: a new schema, new defaults, a newly skipped
-migration. Once it has run, it starts on any node (rule E8), so a rollback is never refused.
+migration, a new name. Once it has run, it starts on any node (rule E8), so a rollback is never refused.
 
 A *dry run* reads the stored values with a new schema before that enters the log. A replica has *caught up* once it has
 applied the announcement of this run of its node, and so every entry from before the node's start.
@@ -24,6 +24,7 @@ from .._registry._registry import Registry
 from ._ambiguous_defaults import added_with_other_defaults, lost_declarations
 from ._dry_run import DryRun
 from ._member_builds import Members
+from ._renamed_objects import RenameCheck
 from ._shared_registry_state import NodeRegistries
 
 _log: Final = logging.getLogger("aioraft.objects")
@@ -38,6 +39,7 @@ class CompatibilityCheck:
         registry: Registry,
         lookup: Lookup,
         members: Members,
+        renames: RenameCheck,
         on_dry_run_end: Callable[[], None],
     ) -> None:
         """`on_dry_run_end` is called at the end of a dry run that was still running when `refusal` returned."""
@@ -45,6 +47,7 @@ class CompatibilityCheck:
         self._registry = registry
         self._lookup = lookup
         self._members = members
+        self._renames = renames
         self._node_registries = context.shared_instance(NodeRegistries)
         self._on_dry_run_end = on_dry_run_end
         self._dry_runs: dict[str, DryRun] = {}
@@ -80,7 +83,7 @@ class CompatibilityCheck:
             return self.is_validating or is_stopping
         with_new_schemas = self.objects_with_new_schemas()
         if not self._context.is_group:
-            return bool(with_new_schemas) or self._registry.skipped_migrations.is_any_skipped
+            return bool(with_new_schemas) or self._registry.skipped_migrations.is_any_skipped or self.looks_renamed
         # Thousands of groups take long to catch up, and one without a majority never does. So a deployment waits only
         # for the riskiest change, a migration that this build has and the group's current revision lacks.
         has_new_migration = any(
@@ -88,6 +91,11 @@ class CompatibilityCheck:
             for registered in with_new_schemas
         )
         return has_new_migration and self._context.driver.stopped is None and self._context.knows_leader
+
+    @property
+    def looks_renamed(self) -> bool:
+        """Whether an object of this build looks like a renamed one, as far as the log is applied."""
+        return any(map(self._renames.refusal, self._registry.registrable_outside))
 
     def objects_with_new_schemas(self) -> list[RegisteredObject]:
         return [registered for registered in self._registry.objects.values() if registered.has_new_local_schema]
@@ -129,7 +137,9 @@ class CompatibilityCheck:
         if skipped is not None:
             return skipped
         registered, declared = self._registry.objects.get(name), self._registry.declared.get(name)
-        if registered is None or declared is None:  # a custom class is checked when it reads a snapshot or an entry
+        if registered is None:  # a custom class is checked when it reads a snapshot or an entry
+            return self._renames.refusal(name) if is_guess or self.has_caught_up else None
+        if declared is None:
             return None
         if name not in self._registry.registrable:
             # This build has a custom class for it, which lacks what only the registry offers, such as expiry. If it
@@ -184,7 +194,7 @@ class CompatibilityCheck:
             return None
         registered = self._registry.objects.get(name)
         if registered is None:  # a custom class serves every caller with this build's types
-            return self.refusal_of_skipped_migration()
+            return self.refusal(name)
         local = registered.local_declaration
         if local is None or type_id != ByFingerprint(local.fingerprint):
             return None

@@ -96,7 +96,7 @@ def next_proposals(situation: Situation) -> list[Proposal]:
 
 def _first_registration(situation: Situation) -> list[Proposal]:
     """Return the entry that brings an empty object into the registry, unless that has to wait."""
-    if not situation.may_use_registry:
+    if not (situation.may_use_registry and situation.is_accepted):
         return []
     # A registry's first entry would stop a member that runs no objects. Once there is one, all have passed it.
     if not situation.is_registry_in_use and unannounced(situation.members()):

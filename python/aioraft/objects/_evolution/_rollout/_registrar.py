@@ -13,12 +13,21 @@ from ...._binding._codec._values import encoder
 from ...._binding._errors import FatalError, NodeClosedError, ProposalTooLargeError
 from ...._binding._runtime import runtime
 from ...._binding._runtime._futures import failure_of
-from ...._binding._wire._entries import OBJECT
+from ...._binding._wire._entries import OBJECT, RELEASE_LEVEL
 from ..._classes._bound_command import Method
 from ..._classes._replicated import Replicated
 from ..._replica_context import ObjectContext
 from ..._wire._feature_levels import OPEN_COMMAND_GATE
-from ..._wire._registry import OPEN_TYPE_GATE, REGISTER, RELEASE, Declaration, Registration, TypeGate
+from ..._wire._registry import (
+    EDIT_LIMITS,
+    OPEN_TYPE_GATE,
+    REGISTER,
+    RELEASE,
+    Declaration,
+    LimitsEdit,
+    Registration,
+    TypeGate,
+)
 from ..._wire._type_ids import ByFingerprint
 from .._announcements import Announcements
 from .._command_feature_gate import CommandGate
@@ -41,7 +50,8 @@ from ._planner import (
 from ._shared_registry_state import NodeRegistries, Permission
 
 _RECHECK_S: Final = 10.0
-"""How long an unreadable value keeps an object from its custom class, before all values are read again."""
+"""How long an unreadable value keeps an object from its custom class, before all values are read again. An edit of
+a queue's limits that has not taken effect is planned again after the same time."""
 
 
 class Registrar:
@@ -68,6 +78,7 @@ class Registrar:
         """The entries that this node has proposed, and whose outcome it does not know yet."""
         self._release_obstacles: dict[str, tuple[float, str]] = {}
         """For an object that is `LEAVING`: why a row cannot be read, and until when that finding counts."""
+        self._next_plan: asyncio.TimerHandle | None = None
         self._too_large: ProposalTooLargeError | None = None
         """Set once any schema has not fitted into an entry. Until the node restarts, new objects then stay outside of
         the registry, and the calls that need a new schema fail."""
@@ -100,7 +111,37 @@ class Registrar:
                     self._propose_type_gate_soon(proposal)
                 else:
                     self._release_if_readable(proposal.name)
+        for name in self.queues_with_edits():
+            self._propose_agreed_limits(name)
+            self._plan_again_later()
         return self._propose_registrations(registrations) if registrations else None
+
+    def queues_with_edits(self) -> list[str]:
+        """Return the queues for which this build declares limits that have not taken effect."""
+        registry = self._registry
+        edited = filter(registry.queue_limits.edits, registry.queue_limits.local)
+        return [name for name in edited if registry.states.of(name) not in (ObjectState.AWAITED, ObjectState.DROPPED)]
+
+    def _propose_agreed_limits(self, name: str) -> None:
+        """Propose the entry `EDIT_LIMITS` if all members declare an edit, and this build is accepted."""
+        if self._context.nodes_below(RELEASE_LEVEL):  # the previous release would stop at it (rule R1)
+            return
+        if self._compatibility.first_refusal() is not None or self._compatibility.is_validating:
+            return
+        registry, members = self._registry, self._members.about(name)
+        # A member that lacks a queue outside of the registry would stop at the entry, as at any of its commands.
+        is_lacking = name not in registry.objects and any(it.is_serving and not it.declares_object for it in members)
+        if unannounced(members) or is_lacking:
+            return
+        limits = registry.queue_limits.agreed_edits(name, [member.node for member in members if member.declares_object])
+        if limits:
+            self._propose(EDIT_LIMITS + encoder()((LimitsEdit(name, limits, registry.last_announced_at),)))
+
+    def _plan_again_later(self) -> None:
+        """Plan again in a while. No event shows that the last member with another declaration has been removed."""
+        if self._next_plan is not None:
+            self._next_plan.cancel()
+        self._next_plan = asyncio.get_running_loop().call_later(_RECHECK_S, self.propose_due_entries)
 
     def _situation(self, name: str) -> Situation | None:
         """Gather what the planner needs to know about one of this build's objects. None if there is no such object."""

@@ -22,6 +22,7 @@ from ._compatibility import CompatibilityCheck
 from ._member_builds import Members
 from ._negotiator import Negotiator
 from ._registrar import Registrar
+from ._renamed_objects import RenameCheck
 from ._shared_registry_state import NodeRegistries, Permission
 from ._startup_warnings import StartupWarnings
 
@@ -57,8 +58,9 @@ class Rollout:
         self._leader_by = self._loop.time() + _ELECTIONS_UNTIL_LEADER * context.config.election_timeout
 
         members = Members(context, announcements, machine_guard)
+        self._renames = RenameCheck(context, announcements)
         self.compatibility = compatibility = CompatibilityCheck(
-            context, registry, lookup, members, self._on_dry_run_end
+            context, registry, lookup, members, self._renames, self._on_dry_run_end
         )
         self.announcer = Announcer(context, announcements, background_proposals, lambda: compatibility.has_caught_up)
         self.registrar = Registrar(context, announcements, command_gate, lookup, members, compatibility)
@@ -90,7 +92,8 @@ class Rollout:
             return True
         # Thousands of groups take long to catch up, so only those with a new type are awaited, and none that has lost
         # its majority. If one refuses the build later, it reports that.
-        return self._may_get_leader and bool(self.compatibility.objects_with_new_schemas())
+        is_new = self.compatibility.objects_with_new_schemas() or self.compatibility.looks_renamed
+        return self._may_get_leader and bool(is_new)
 
     @property
     def has_unaccepted_build(self) -> bool:
@@ -122,7 +125,8 @@ class Rollout:
         # In a new log, the leader alone registers the objects, to save entries. If the application also has a state
         # machine on this log, even that waits for the first call: the build before may have had only that machine, and
         # a rollback to it would stop at the entry.
-        if self._registry.is_in_use or (self._context.driver.leads and not self._has_state_machine):
+        may_register = self._registry.is_in_use or (self._context.driver.leads and not self._has_state_machine)
+        if may_register or self.registrar.queues_with_edits():
             self._plan_soon()
 
     def _on_local_announcement(self) -> None:
@@ -146,7 +150,8 @@ class Rollout:
 
     def on_registrations(self, registrations: list[Registration]) -> None:
         """Follow up on the entry `REGISTER`: plan the limits again, and take a snapshot after a switch."""
-        if self._registry.local_limits:  # a member may have announced other limits since the entry was proposed
+        # A member may have announced other limits since the entry was proposed.
+        if self._registry.local_limits or self.registrar.queues_with_edits():
             self._plan_soon()
         if any(registration.takes_rows for registration in registrations):
             # After a switch, no other build may replay the entries before it: it would encode their rows differently.
@@ -166,6 +171,7 @@ class Rollout:
         if self._context.is_group:
             histories = {registered.history: None for registered in self._registry.objects.values()}
             self._node_registries.group_histories |= histories
+            self._renames.share_order()
         self._update_status()
 
     def on_end(self) -> None:

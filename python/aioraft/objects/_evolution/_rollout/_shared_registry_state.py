@@ -69,6 +69,8 @@ class NodeRegistries:
         A log with only a state machine has no `Rollout`, and no objects that such a release could have written."""
         self.group_histories: dict[SchemaHistory, None] = {}
         """The histories of the objects in all groups, as an ordered set."""
+        self.name_orders: dict[str, set[tuple[str, ...]]] = {}
+        """For each kind of groups: the orders in which its logs have first seen the names of their objects."""
         self.refused_skips: set[SkippedMigration] = set()
         """The skipped migrations for which any log has refused this build."""
         self.dry_runs = DryRuns()

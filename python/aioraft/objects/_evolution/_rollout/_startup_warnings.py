@@ -16,7 +16,7 @@ from ..._wire._registry import Declaration
 from .._convert._opaque_values import value_in
 from .._convert._unmigrated_fields import remedy_for_unmigrated, unmigrated_fields
 from .._registry._lookup import Lookup
-from .._registry._object_states import ObjectState, has_rows
+from .._registry._object_states import ObjectState
 from .._registry._registered_object import RegisteredObject
 from .._registry._registry import Registry
 from ._compatibility import CompatibilityCheck
@@ -59,29 +59,6 @@ class StartupWarnings:
             is_outside = registry.states.of(name) in (ObjectState.UNSWITCHED, ObjectState.DROPPED)
             if is_outside and registry.has_legacy_entries:
                 _log.warning("the size limit of %r takes effect only after `aioraft switch`", name)
-        for name, declaration in registry.registrable.items():
-            if registry.states.of(name) is ObjectState.AWAITED:
-                self._warn_of_renamed_object(name, declaration)
-
-    def _warn_of_renamed_object(self, name: str, declaration: Declaration) -> None:
-        """Warn if a new, empty object has the class and type of one with data that this build no longer declares.
-
-        That looks like a rename in `objects=`, which moves no data. It may also be meant, so it is no refusal. The
-        warning comes once: at the next start the new name is in the registry.
-        """
-        for previous_name, previous in self._registry.objects.items():
-            declared = self._registry.declared.get(previous_name)
-            if declared is not None and not declared._is_left_over:  # that of a closed worker does not count
-                continue
-            if declaration.fingerprint not in previous.history.numbers:  # it covers the class, the keys and the values
-                continue
-            has_count = previous.kind == "Counter" and bool(vars(previous.target)["total"])  # it has no rows
-            if has_count or has_rows(previous.target):
-                self._warn_once(
-                    f"{name!r} is new and empty, and this build no longer has {previous_name!r}, a {previous.kind} of "
-                    "the same type with data. A new name in objects= moves no data: if this is a rename, keep the name "
-                    f"{previous_name!r}, or copy its data. Nothing was deleted; `aioraft drop` deletes the old one"
-                )
 
     def _warn_of_other_schemas(self, name: str, registered: RegisteredObject, local: Declaration) -> None:
         """Warn of what this build cannot read or write in an object whose values other builds have written too."""
