@@ -102,6 +102,11 @@ class Home(Protocol):
         """False while commands must behave as in format 6, so that all releases apply them alike (rule R2)."""
         ...
 
+    @property
+    def _aioraft_has_release_rules(self) -> bool:
+        """In a command: whether its entry has the release's stamp. Elsewhere: whether the next command's will."""
+        ...
+
     def _draw_salt(self) -> str:
         """In a command, once the command gate is open: return the same text on all replicas, and never again in any
         log.
@@ -130,6 +135,7 @@ class Unattached:
     _aioraft_open_log = None
     _aioraft_is_frozen = False
     _is_gate_open = True
+    _aioraft_has_release_rules = True
 
     def __init__(self) -> None:
         self._aioraft_unfinished: set[asyncio.Task[None]] = set()
@@ -712,11 +718,17 @@ class Attributes:
         table.update(dict(rows))  # encodes the values by the declared type
         return table
 
+    def check_assigned(self, target: Replicated, names: set[str]) -> None:
+        """Raise `ConfigError` if one of these attributes has no value."""
+        for name in sorted(name for name in names if not hasattr(target, name)):
+            place = "__init__" if name in self.state else "__init__ or load"
+            raise ConfigError(f"{type(target).__name__}.{name} is declared and has no value: set it in {place}")
+
     def check(self, target: Replicated) -> None:
         """Raise `ConfigError` unless a new object has a value of the right type for each attribute."""
         kind = type(target).__name__
-        for name in sorted(name for name in self.names if not hasattr(target, name)):
-            raise ConfigError(f"{kind}.{name} is declared and has no value: set it in __init__")
+        has_own_load = not self.members["load"].__module__.startswith("aioraft.")
+        self.check_assigned(target, self.state if has_own_load else self.names)  # `Objects` checks again after `load`
         for name in self.fields:
             try:
                 self._copy_initial(name, getattr(target, name))

@@ -98,6 +98,7 @@ class _SessionHome:
     _aioraft_is_frozen = False
     """Always false: `hide_state` refuses every use of a field."""
     _is_gate_open = True
+    _aioraft_has_release_rules = True
 
     def __init__(self, backend: RemoteBackend, session: Session) -> None:
         self._backend = backend
@@ -156,9 +157,6 @@ class RemoteBackend(Backend):
         self._home_of_given._aioraft_log = self._home_of_given._aioraft_open_log = ObjectLog.of(log)
 
     # Its objects
-
-    def declares(self, name: str) -> bool:
-        return name in self._given
 
     def find(self, kind: type[Replicated], name: str) -> Replicated:
         """Return the object called `name`. If there is none with the type parameters of `kind`, create it."""

@@ -242,7 +242,7 @@ async def test_a_call_that_joins_a_transaction_may_name_the_lock_around_it():
 async def test_a_rate_limit_counts_under_a_lost_lock():
     async with single_node() as node, node.lock("a", TTL_S) as grant:
         await end_unnoticed(grant)
-        storage = aioraft.limits.AsyncStorage(node=node, counts=node.objects["rows"])
+        storage = aioraft.limits.AsyncStorage("async+aioraft://rows", node=node)
         assert await storage.incr("ann", 60) == 1
 
 

@@ -132,13 +132,14 @@ def test_a_process_dies_after_a_handler_that_makes_no_call_but_not_at_its_next_a
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_fenced", [False, True])
-def test_a_frozen_holder_writes_after_its_successor(is_fenced):
+def test_a_frozen_holder_writes_after_its_successor_only_without_the_fence(is_fenced):
     async def main(process):
         async with aioraft.Node.from_env(objects={"sold": (sold := List[int]())}) as node:
             async for _ in process.rounds(0.5):
                 with contextlib.suppress(aioraft.LockLostError):
-                    async with node.lock("box office", ttl=2) as grant:
-                        await sold.append(await sold.size(), holding=grant if is_fenced else None)
+                    async with node.lock("box office", ttl=2):
+                        with contextlib.nullcontext() if is_fenced else aioraft.unfenced():
+                            await sold.append(await sold.size())
 
     async def check(node):
         seats = await node.objects["sold"].items()
