@@ -120,7 +120,8 @@ class Teller:
             with tolerating_faults():
                 async with self._bank.lock("vault", ttl=LOCK_TTL_S) as grant:
                     slow = functools.partial(self._sign_slowly, grant.token)
-                    tasks.create_task(self._transact(slow, holding=_never_known_lost(grant)))
+                    with aioraft.unfenced():  # the body itself would know of the loss
+                        tasks.create_task(self._transact(slow, holding=_never_known_lost(grant)))
                     await self._sign(grant)
                     await asyncio.sleep(PAUSE_S)
 
@@ -224,5 +225,5 @@ class Teller:
 
 def _never_known_lost(grant: Grant) -> object:
     """Return the grant as a holder has it that was suspended after its last check. Only the cluster can refuse it."""
-    fields = {name: getattr(grant._claim, name) for name in ("claims", "number", "token", "what")}
-    return types.SimpleNamespace(_claim=types.SimpleNamespace(**fields, is_lost=False, is_active=True))
+    fields = {name: getattr(grant._claim, name) for name in ("claims", "log", "number", "token", "what")}
+    return types.SimpleNamespace(_claim=types.SimpleNamespace(**fields, has_lapsed=lambda: False, is_active=True))

@@ -46,6 +46,10 @@ class StubCore:
         self.leadership = (self.leadership[0] + 1, term, leader, term if leading else None)
         self._wake()
 
+    @property
+    def leading_term(self) -> int | None:
+        return self.leadership[3] if self.stopped is None else None
+
     def make_room(self) -> None:
         self.full = False
         self._wake()

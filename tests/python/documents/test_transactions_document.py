@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from aioraft.objects import Dict, Objects
+from aioraft.objects import Dict, List, Objects
 from aioraft.testing.plugin import RaftCluster
 from tests import ROOT
 from tests.support.documents import blocks
@@ -26,9 +26,10 @@ def run(program: str) -> dict[str, Any]:
 @pytest.mark.asyncio
 async def test_the_functions(raft_cluster: RaftCluster) -> None:
     shown, routes = run("\n".join(FUNCTIONS)), Dict[str]()
-    async with raft_cluster(1, lambda: Objects({"routes": routes})) as cluster:
-        await shown["publish"](cluster.nodes[0], routes)
-        assert await routes.keys() == ["eu/shop"]
+    history = List[str]()
+    async with raft_cluster(1, lambda: Objects({"routes": routes, "history": history})) as cluster:
+        await shown["publish"](cluster.nodes[0], routes, history)
+        assert (await routes.keys(), await history.size()) == (["eu/shop"], 1)
 
 
 @pytest.mark.parametrize(

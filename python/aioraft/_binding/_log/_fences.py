@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias, cast
 
 from ..._core import DriverHandle, ProposalOptions
 from .._background._handler_loops import Loops
@@ -131,12 +131,13 @@ def fences_of(log: LogId, driver: DriverHandle, holding: Holding | None) -> Fenc
     locks: list[tuple[int, int, int]] = []
     term = None
     for claim in claims:
-        if isinstance(claim, Claim):
-            # While a replica of a group arrives or leaves, locks stay with the replica or session that acquired them.
-            owner = claim.claims.driver
-            locks.append((0 if owner is driver else owner.status()["id"], claim.number, claim.token))
-        elif isinstance(claim, TermClaim):
+        if isinstance(claim, TermClaim):
             term = claim.number
+            continue
+        # While a replica of a group arrives or leaves, locks stay with the replica or session that acquired them.
+        lock = cast("Claim", claim)
+        owner = lock.claims.driver
+        locks.append((0 if owner is driver else owner.status()["id"], lock.number, lock.token))
     return locks, term
 
 

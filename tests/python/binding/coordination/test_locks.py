@@ -6,6 +6,7 @@ A claim is a node's request for a lock, which waits or holds. A body is the code
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import os
 import pathlib
 import time
@@ -16,6 +17,7 @@ import pytest
 import aioraft
 from aioraft._binding._runtime._cancel_scope import CancelScope
 from aioraft.coordination import DistributedLock
+from aioraft.testing import TEST_CONFIG, Cluster
 from aioraft.testing.plugin import RaftCluster
 from tests.support.beside import Place, beside, for_ever
 from tests.support.driver_help import DEADLINE, outcome
@@ -309,8 +311,25 @@ async def test_a_cancellation_names_the_lock_that_is_lost(raft_cluster: RaftClus
         await closing
 
 
+async def test_a_crashed_nodes_locks_outlast_its_restart_until_a_test_advances_the_time(tmp_path):
+    async with Cluster(1, Adder, data_dir=tmp_path) as cluster:
+        place = Place()
+        holding = asyncio.create_task(hold(cluster.nodes[0], place))
+        await place.arrivals.get()
+        await cluster.crash(1)
+        assert type(await outcome(holding)) is aioraft.LockLostError
+        node = await cluster.restart(1)
+        async with node.lock("another"):
+            assert sorted(holder.name for holder in await node.locks()) == ["another", "one"]
+        await cluster.advance(10**6)
+        assert await node.locks() == []
+
+
+RELEASING = dataclasses.replace(TEST_CONFIG, release_locks_on_exit=True)
+
+
 async def test_a_restarted_node_frees_its_old_locks(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
-    async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
+    async with raft_cluster(3, Adder, data_dir=tmp_path, config=RELEASING) as cluster:
         place = Place()
         holding = asyncio.create_task(hold(cluster.nodes[0], place))
         await place.arrivals.get()
@@ -326,7 +345,7 @@ async def test_a_restarted_node_frees_its_old_locks(raft_cluster: RaftCluster, t
 async def test_a_restart_frees_no_lock_that_the_same_process_may_still_use(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with raft_cluster(1, Adder, data_dir=tmp_path) as cluster:
+    async with raft_cluster(1, Adder, data_dir=tmp_path, config=RELEASING) as cluster:
         token = (await asyncio.create_task(cluster.nodes[0].lock("one", ttl=3600).__aenter__())).token
         await cluster.crash(1)
         again = cluster._make_node(1)

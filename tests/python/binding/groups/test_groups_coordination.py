@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import pathlib
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Queue
+from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from tests.support.beside import for_ever
 from tests.support.driver_help import DEADLINE, outcome
@@ -48,7 +50,8 @@ async def test_locks_of_a_group_are_its_own_and_end_with_the_node(raft_cluster: 
 
 
 async def test_a_restarted_node_frees_its_locks(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
-    async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
+    config = dataclasses.replace(TEST_CONFIG, release_locks_on_exit=True)
+    async with raft_cluster(3, Adder, data_dir=tmp_path, config=config) as cluster:
         copies = await open_on_all(groups_of(cluster.nodes, "sums", Kept), "one")
         entered = asyncio.Event()
         holding = asyncio.ensure_future(hold(copies[0], entered))

@@ -541,7 +541,8 @@ async def test_a_clean_up_still_gets_our_errors(*, worker, rows):
             finally:
                 with contextlib.suppress(aioraft.LockLostError):
                     await rows.put("position", "1", holding=grant)
-                await rows.put("clean", "yes")
+                with aioraft.unfenced():
+                    await rows.put("clean", "yes")
 
     with pytest.raises(aioraft.LockLostError):
         await work()

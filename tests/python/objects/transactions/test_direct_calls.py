@@ -206,7 +206,7 @@ async def test_x7_a_call_that_cannot_join_raises_before_it_takes_effect(place):
             lambda: anext(watch_query(shop.hits.value)),
             lambda: wait_until(shop.mails.size),
         ):
-            with pytest.raises(aioraft.ConfigError, match="cannot be part of"):
+            with pytest.raises(aioraft.ConfigError, match="cannot be part of"), aioraft.unfenced():
                 await calls.transact(function, call)
         written = [await query() for query in (shop.tags.size, shop.hits.value, shop.till.total)]
         assert (written, (await shop.mails.counts()).waiting) == ([0, 0, 0], 1)
