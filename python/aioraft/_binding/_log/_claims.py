@@ -189,7 +189,8 @@ class Claim:
         """Whether the thread that works under this claim should return, where a task would be cancelled."""
         self.has_asked_to_end = False
         """Whether that thread has learned of it. Its work then does not count as finished."""
-        self._is_lost = False
+        self.is_marked_lost = False
+        """Whether the event loop has noticed the loss. Unlike `is_lost`, this does not read a clock."""
         self._is_only_closing = False
         self._watching: asyncio.Future[None] | None = None
 
@@ -198,15 +199,15 @@ class Claim:
         """Whether the claim was lost before its release. May be read from any thread, and is correct even while the
         event loop is blocked.
         """
-        # In this order, because the loop's thread sets `_is_lost` before it clears `is_active`.
-        return (self.is_active and self.token != 0 and self.seconds_left() <= 0) or self._is_lost
+        # In this order, because the loop's thread sets `is_marked_lost` before it clears `is_active`.
+        return (self.is_active and self.token != 0 and self.seconds_left() <= 0) or self.is_marked_lost
 
     def has_lapsed(self) -> bool:
         """Return whether another process may hold the lock by now. May be called from any thread.
 
         Unlike `is_lost`, this stays false while a closing node waits for the body, which may still save its work.
         """
-        return (self.is_active and self.seconds_left() <= 0) or (self._is_lost and not self._is_only_closing)
+        return (self.is_active and self.seconds_left() <= 0) or (self.is_marked_lost and not self._is_only_closing)
 
     def asks_to_end(self) -> bool:
         """Return `Grant.lost`: whether the work should stop. Records that the work has seen a request to stop.
@@ -222,7 +223,7 @@ class Claim:
 
     def mark_lost(self) -> None:
         """Mark the claim as lost, and call `on_lost`. Does nothing if it is already lost or released."""
-        if self.is_active and not self._is_lost:
+        if self.is_active and not self.is_marked_lost:
             self._count_lost()
             if self.on_lost is not None:
                 self.on_lost()
@@ -234,14 +235,14 @@ class Claim:
 
     def _count_lost(self) -> None:
         """Set `is_lost` and `cause`, and report the loss to the log and the metrics unless the claim is idle."""
-        self._is_lost = True
+        self.is_marked_lost = True
         self.cause = self.claims.describe_stall(self.ttl)
         if not self.is_idle:
             self.claims.count_lost(self.what, self.cause)
 
     def give_up(self) -> None:
         """Release the claim, and mark it as lost without counting the loss."""
-        self._is_lost = True
+        self.is_marked_lost = True
         self.claims.drop(self)
 
     def watch(self) -> None:
@@ -263,7 +264,7 @@ class Claim:
         """
         seconds_left = self.seconds_left()
         releasing = self.claims.drop(self)
-        if releasing is not None and seconds_left > 0 and not self._is_lost:
+        if releasing is not None and seconds_left > 0 and not self.is_marked_lost:
             self.claims.timeouts.start(seconds_left, self._stop_waiting)
             try:
                 await releasing
@@ -279,7 +280,7 @@ class Claim:
 
     def mark_released(self) -> None:
         """Mark the claim as released: later losses do not count."""
-        if self.is_lost and not self._is_lost:  # it was lost while the event loop was blocked
+        if self.is_lost and not self.is_marked_lost:  # it was lost while the event loop was blocked
             self._count_lost()
         self.is_active = False
         self.on_lost = None  # a cycle with its holder would be left to the garbage collector

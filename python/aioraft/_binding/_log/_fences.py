@@ -47,6 +47,7 @@ class TermClaim:
     """Whether that work has seen `is_wanted_back`."""
 
     cause = ""
+    is_marked_lost = False  # its own node refuses a write at once if the term has ended
 
     @property
     def what(self) -> str:
@@ -166,13 +167,25 @@ async def propose_fenced(
     """Do what `driver.propose_in_task` does, with the fences of the current code. `data` must not change meanwhile."""
     began = runtime.monotonic()
     left_s = seconds
-    fences = fences_of(log, driver, holding)
+    # The cluster fully checks the fence of a single body, so its further writes need not read the lease's clock. That
+    # and building the options again would double the cost of a proposal.
+    bodies = FENCED_BODIES.get()
+    body = bodies[0] if holding is None and len(bodies) == 1 else None
+    last = None if body is None or body.has_ended or body.claim.is_marked_lost else body.last_write
+    if last is not None and last[0] is driver and last[1] is options:
+        _, _, fences, fenced = last
+    else:
+        fences = fences_of(log, driver, holding)
+        fenced = options.fenced(*fences)
+        if body is not None and body.claim.log == log:
+            body.last_write = driver, options, fences, fenced
     while True:
         try:
-            return await driver.propose_in_task(data, left_s, options.fenced(*fences))
+            return await driver.propose_in_task(data, left_s, fenced)
         except LockLostError as error:
             refusal = error
         fences = fences_for_resend(refusal, fences, log, driver, holding)
+        fenced = options.fenced(*fences)
         if seconds is not None:
             left_s = max(0.0, seconds - (runtime.monotonic() - began))
 

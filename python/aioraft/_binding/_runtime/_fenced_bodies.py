@@ -11,7 +11,7 @@ import os
 import sys
 from collections.abc import Awaitable, Generator
 from contextvars import ContextVar
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from ._context_variables import setting
 
@@ -21,6 +21,8 @@ T = TypeVar("T")
 class Lease(Protocol):
     """A `Claim` or a `TermClaim`, as this layer knows it."""
 
+    @property
+    def is_marked_lost(self) -> bool: ...
     @property
     def log(self) -> object: ...
     @property
@@ -33,7 +35,7 @@ class Lease(Protocol):
 class FencedBody:
     """A body whose writes take effect only while its claim holds, until it ends normally."""
 
-    __slots__ = ("_token", "claim", "has_ended", "was_lost")
+    __slots__ = ("_token", "claim", "has_ended", "last_write", "was_lost")
 
     def __init__(self, claim: Lease) -> None:
         """Begin the body in the current context."""
@@ -41,6 +43,8 @@ class FencedBody:
         self.has_ended = False
         self.was_lost = False
         """Whether the claim had lapsed when the body ended. The tasks that it has left behind then cannot write."""
+        self.last_write: tuple[Any, ...] | None = None
+        """What `propose_fenced` may reuse for the next write."""
         # Tasks that start each other under locks would otherwise keep all their bodies.
         outer = [body for body in FENCED_BODIES.get() if body.was_lost or not body.has_ended]
         self._token = FENCED_BODIES.set((*outer, self))

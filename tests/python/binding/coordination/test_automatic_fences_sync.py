@@ -86,8 +86,9 @@ def test_a_blocking_write_is_refused_once_its_lock_has_ended(node, body):
 
 
 def test_a_term_fences_a_blocking_proposal_until_its_body_ends(node):
-    with next(node.leading()) as term:
+    with next(node.leading()):
         assert node.propose(b"1") == 1
+    with next(node.leading()) as term:
         term._claim.number += 1  # as if this node led in another term by now
         node.propose(b"1")
     assert node.propose(b"1") == 2
