@@ -9,6 +9,7 @@ import ast
 import asyncio
 import dataclasses
 import datetime
+import decimal
 import enum
 import inspect
 import json
@@ -26,6 +27,7 @@ FIELDS = {
     "list under from_env": {"count": (int, ...)},
     "shards": {"count": (int, ...)},
     "shards under from_env": {"count": (int, ...)},
+    "carts": {"count": (int, ...)},
     "first seed": {"count": (int, ...)},
     "retaining": {"count": (int, ...)},
     "state machine": {"count": (int, ...)},
@@ -76,6 +78,18 @@ class Sales(List[Order]):
         return sum(item.count for item in self._items.values())
 
 
+class Carts(aioraft.Replicated):
+    items: aioraft.objects.Table[str, list[int]]
+
+    @aioraft.command
+    def add(self, number: int) -> None:
+        self.items.setdefault("ann", []).append(number)
+
+    @aioraft.query
+    def content(self) -> list[int]:
+        return self.items["ann"]
+
+
 Region = enum.StrEnum("Region", "EU US" if BUILD == "more regions" else "EU")
 objects = {
     "orders": Dict[Order](),
@@ -88,6 +102,8 @@ objects = {
 group_kinds = {}
 if BUILD in ("query", "more regions"):
     objects |= {"jobs": Jobs(), "sales": Sales(), "regions": Map[Region, Order]()}
+if BUILD == "carts":
+    objects |= {"carts": Carts(), "prices": Map[decimal.Decimal, int]()}
 if BUILD.startswith("list"):
     objects["steps"] = List[Order]()
 
@@ -179,6 +195,18 @@ async def hold_forever(calls, lock, tokens):
 async def fenced_batch(calls, commands):
     async with calls.lock("batch") as grant:
         return await calls.propose_many(commands, holding=grant, result=int)
+
+
+async def add_under_locks(calls, ended=None):
+    """Return whether a write under two locks is applied, after one of them has ended without this process's knowledge."""
+    async with calls.lock("outer", 300) as outer, calls.lock("inner", 300) as inner:
+        if ended is not None:
+            claim = {"outer": outer, "inner": inner}[ended]._claim
+            await claim.claims.table.release(claim.number)
+        try:
+            return bool(await objects["hits"].add())
+        except aioraft.LockLostError:
+            return False
 
 
 async def submit_once_switched(queue):
