@@ -2,7 +2,8 @@
 
 A table has only encoded rows. So the values that a command reads or assigns are kept until it returns, and are then
 encoded again. A changed value is stored unless the command has *given it away*: returned it, or assigned it to another
-row or a field, also as a part of another value. Such a value was a copy for that purpose.
+row or a field, also as a part of another value. Such a value was a copy for that purpose. A value from
+`setdefault` is stored even if it is returned.
 
 The outcome is replicated, so it must depend only on what the command does (rule R2).
 """
@@ -42,6 +43,8 @@ class _Copy:
     """Whether it came from the table. An assigned object may also be a constant or a field, so reads do not get it."""
     is_unsaved: bool = False
     """Whether `data` has a change that a later read has seen. That is stored even if `value` is given away."""
+    is_in_place: bool = False
+    """Whether it came from `setdefault`, whose purpose is to change a row. Returning it then keeps the change."""
 
     def has_changed(self) -> bool:
         try:
@@ -93,6 +96,13 @@ class Edits:
         value = table._aioraft_decode(key, data)
         if type(value) not in PLAIN:
             copies.append(_Copy(table, value, data, is_read=True, is_unsaved=is_unsaved))
+        return value
+
+    def read_to_change(self, table: Table[Any, Any], key: Any) -> Any:
+        """Return the value of a key for `setdefault`."""
+        value = table[key]
+        for copy in self._rows.get((id(table), key), ()):
+            copy.is_in_place |= copy.value is value
         return value
 
     def on_assign(self, table: Table[Any, Any], key: Any, value: object, data: bytes) -> None:
@@ -147,7 +157,8 @@ class Edits:
     def _is_given_away(self, row: _RowId, copy: _Copy) -> bool:
         if not _has_other_references(copy):
             return False
-        return id(copy.value) in self._returned or self._is_assigned(row, copy) or id(copy.value) in self._in_fields
+        is_returned = not copy.is_in_place and id(copy.value) in self._returned
+        return is_returned or self._is_assigned(row, copy) or id(copy.value) in self._in_fields
 
     @functools.cached_property
     def _returned(self) -> set[int]:

@@ -72,8 +72,8 @@ class Table(MutableMapping[K, V]):
     ```
 
     Keys are strings or integers, kept in insertion order. Values are stored encoded. A command may change one in place,
-    as in `table[key].append(item)`. That is stored when the command returns, unless it has returned that value, or has
-    assigned it elsewhere. Outside of commands, each read returns a new copy.
+    as in `table[key].append(item)`. That is stored when the command returns, unless it has assigned that value
+    elsewhere, or returns one that did not come from `setdefault`. Outside of commands, each read is a new copy.
     """
 
     __slots__ = (
@@ -199,11 +199,13 @@ class Table(MutableMapping[K, V]):
 
     def setdefault(self, key: K, default: Any = None) -> V:
         """Return the value of a key, after storing `default` if it is missing."""
-        if key in self:
-            return self[key]
-        self[key] = default
-        # The command changes the table's own object, like that of each later read, and not a shared default.
-        return self[key] if self._aioraft_is_editable and self._home._progress.edits is not None else cast("V", default)
+        is_new = key not in self
+        if is_new:
+            self[key] = default
+        if self._aioraft_is_editable and (edits := self._home._progress.edits) is not None:
+            # The command changes the table's own object, like that of each later read, and not a shared default.
+            return cast("V", edits.read_to_change(self, key))
+        return cast("V", default) if is_new else self[key]
 
     def _pop_newest(self) -> K | None:
         """Remove the newest key and return it. `popitem` would remove the oldest one."""

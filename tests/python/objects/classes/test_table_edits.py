@@ -310,3 +310,13 @@ async def test_commands_of_nodes_clients_and_groups_store_their_changes_and_quer
             await shop.add(str(key), 1)
             await aioraft.using(shop, key=str(key)).add(str(key), 2)
             assert await shop.peek(str(key)) == await shop.peek(str(key)) == [1, 2]
+
+
+def test_a_value_from_setdefault_is_stored_even_if_it_is_returned():
+    def add(shop):
+        row = shop.rows.setdefault("b", [])
+        row.append(len(row))
+        return row
+
+    replica = Replica()
+    assert [replica.run(add), replica.run(add), replica.shop.rows["b"]] == [[0], [0, 1], [0, 1]]
