@@ -174,6 +174,14 @@ async def test_a_loop_that_polls_for_the_effect_of_its_own_write_times_out():
 # Calls that cannot join
 
 
+async def test_x7_a_command_that_was_called_before_the_transaction_is_not_sent_by_its_function():
+    async with shops() as it:
+        prepared = it.own.hits.add()
+        with pytest.raises(aioraft.ConfigError, match="made beforehand"):
+            await it.own.calls.transact(lambda _: prepared)
+        assert await it.own.hits.value() == 0
+
+
 @IN_EVERY_PLACE
 async def test_x7_a_call_that_cannot_join_raises_before_it_takes_effect(place):
     async def enter(manager):
