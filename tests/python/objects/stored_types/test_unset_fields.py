@@ -42,10 +42,12 @@ async def test_consumers_and_subscribers_get_the_set_fields_and_the_generated_de
             assert [(it.id, it.model_dump(exclude_unset=True)) for it in found] == [(patch.id, GIVEN)] * 4
 
 
-async def test_an_untyped_consumer_gets_only_the_fields():
-    async with Cluster(1, objects={"jobs": Queue[Address]()}) as cluster, cluster.connect() as client:
-        await cluster.nodes[0].objects["jobs"].put(Address(city="Bonn"))
-        assert (await Queue[Any].on(client, "jobs").get()).item == {"city": "Bonn", "street": None}
+@pytest.mark.parametrize("kind", [Any, dict, dict[str, Any]], ids=str)
+async def test_an_untyped_consumer_gets_only_the_fields(kind):
+    async with Cluster(1, objects={"jobs": Queue[Patch]()}) as cluster, cluster.connect() as client:
+        await cluster.nodes[0].objects["jobs"].put(Patch(**GIVEN))
+        item = (await Queue[kind].on(client, "jobs").get()).item
+        assert (item.keys(), item["address"]) == (Patch.model_fields.keys(), {"city": "Bonn", "street": None})
 
 
 async def test_a_dict_stores_equal_models_alike():

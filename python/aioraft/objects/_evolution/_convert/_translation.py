@@ -30,7 +30,7 @@ from .._describe._error_hints import (
 from .._describe._field_identity import is_removed, matching_keys, unmatched_keys
 from .._describe._losses import SCALARS, losses
 from .._describe._schema_pairing import counterpart, may_fit, moved_members, paired_parts
-from ._value_traversal import Converter, by_member, fields_in, over_parts, record_of, without
+from ._value_traversal import Converter, by_member, fields_in, over_parts, over_records, record_of, without
 
 DistinctNames: TypeAlias = Set[tuple[str, str]]
 """Pairs of names of which one must not be taken for a new name of the other: two classes that some union has had
@@ -75,6 +75,15 @@ class Mode(enum.Flag):
     """A field that the other schema lacks is refused, unless it has its default."""
     KEEPS_UNSET = enum.auto()
     """A model keeps its unset fields, and those that its writer lacks are unset too. No entry depends on this."""
+
+
+def _has_records(schema: Schema) -> bool:
+    return any(part.is_record for part in schema.walk())
+
+
+def _convert_without_unset(old: Schema, convert: Converter, value: Any) -> Any:
+    """Convert models to builtin types, in which the list of unset fields would look like a field."""
+    return convert(over_records(value, old, lambda fields, _: without(fields, UNSET_KEY)))
 
 
 class Translation:
@@ -124,7 +133,10 @@ class Translation:
         if (old, new) not in self._converters:
             # A type may contain itself. Its inner use gets this stand-in, which finds the finished converter later.
             self._converters[old, new] = lambda value: self._converters[old, new](value)
-            self._converters[old, new] = self._plan_pair(old, new, place)
+            convert = self._plan_pair(old, new, place)
+            if Mode.KEEPS_UNSET in self._mode and _has_records(old) and not _has_records(new):
+                convert = functools.partial(_convert_without_unset, old, convert)
+            self._converters[old, new] = convert
         return self._converters[old, new]
 
     def _plan_pair(self, old: Schema, new: Schema, place: Place) -> Converter:
