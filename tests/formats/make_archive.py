@@ -271,8 +271,8 @@ async def fill_transactions(data_dir: pathlib.Path) -> dict[str, object]:
             for _ in range(2):
                 await aioraft.using(it.hits, key="in the log").add(10, holding=grant)
         # A holder that knows of its loss would write no entry.
-        fields = {name: getattr(grant._claim, name) for name in ("claims", "number", "token")}
-        unaware = types.SimpleNamespace(_claim=types.SimpleNamespace(**fields, is_lost=False, is_active=True))
+        claim = vars(grant._claim) | {"is_lost": False, "has_lapsed": lambda: False, "is_active": True}
+        unaware = types.SimpleNamespace(_claim=types.SimpleNamespace(**claim))
         with contextlib.suppress(aioraft.LockLostError):
             await it.hits.add(100, holding=unaware)
     return {"aioraft": aioraft.__version__, "snapshot": snapshot_index}

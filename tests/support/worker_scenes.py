@@ -35,7 +35,7 @@ class Scene:
         self.world = World(1, processes=3, workers=2, main=self.main)
 
     async def main(self, process, make=room):
-        worker = aioraft.Node.from_env(objects={"tally": Tally()})
+        worker = aioraft.Node.from_env(objects={"tally": Tally()}, config=aioraft.Config(release_locks_on_exit=True))
         rooms = worker.groups("rooms", make, replicas=self.replicas)
         async with worker:
             lobby = await rooms.open("lobby")

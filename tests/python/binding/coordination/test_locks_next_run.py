@@ -17,6 +17,7 @@ from tests.support.lock_holders import holder, is_held, nodes_of, take
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes, pytest.mark.slow]
 
 ALONE = {3: "127.0.0.1:0"}
+RELEASING = aioraft.Config(release_locks_on_exit=True)
 
 LINGERING = """
 import asyncio, contextlib, json, sys, aioraft
@@ -65,10 +66,10 @@ async def lingering(folder):
 
 async def test_the_locks_of_work_that_goes_on_stay_held_through_any_number_of_runs(tmp_path):
     async with lingering(tmp_path):
-        async with aioraft.Node(id=3, members=ALONE, data_dir=tmp_path / "3") as node:
+        async with aioraft.Node(id=3, members=ALONE, data_dir=tmp_path / "3", config=RELEASING) as node:
             await node.ready()
         for _ in range(2):
-            async with nodes_of(ALONE, [3], tmp_path) as places:
+            async with nodes_of(ALONE, [3], tmp_path, config=RELEASING) as places:
                 await take(places, "another")
                 assert await is_held(places, "a")
 
@@ -82,13 +83,13 @@ async def test_the_locks_are_freed_once_their_work_has_ended(tmp_path, what_ends
         else:
             process.kill()
             await process.wait()
-        async with nodes_of(ALONE, [3], tmp_path) as places:
+        async with nodes_of(ALONE, [3], tmp_path, config=RELEASING) as places:
             await take(places, "a")
 
 
 async def test_a_run_that_has_not_opted_in_keeps_its_locks_whatever_the_next_run_does(tmp_path):
     async with holder("a", ALONE, tmp_path / "3", release_locks_on_exit=False):
         pass
-    async with nodes_of(ALONE, [3], tmp_path) as places:
+    async with nodes_of(ALONE, [3], tmp_path, config=RELEASING) as places:
         await take(places, "another")
         assert await is_held(places, "a")

@@ -152,7 +152,8 @@ ALONE = """
 import asyncio, sys, aioraft
 
 async def main():
-    async with aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=sys.argv[1]) as node:
+    config = aioraft.Config(release_locks_on_exit=True)
+    async with aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=sys.argv[1], config=config) as node:
         if sys.argv[2] == "hold":
             async with node.lock("one", ttl=3600):
                 print("holds", flush=True)

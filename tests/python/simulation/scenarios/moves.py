@@ -16,7 +16,7 @@ ROOMS = ("red", "blue")
 
 BUGS = {
     "fence-not-sent": (
-        mock.patch("aioraft._binding._log._log.fence_of", lambda *_: (None, None)),
+        mock.patch("aioraft._binding._log._fences.fences_of", lambda *_: ([], None)),
         "two holders|went back",
     ),
 }

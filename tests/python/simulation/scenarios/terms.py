@@ -15,13 +15,16 @@ from aioraft.testing import World
 from . import Outcomes, config_of, despite_faults
 
 
-def check_without_fence(holding, log, core):
+def check_without_fence(log, driver, holding):
     claim_of(holding, log)
-    return None, None
+    return [], None
 
 
 BUGS = {
-    "term-not-sent": (mock.patch("aioraft._binding._log._log.fence_of", check_without_fence), "after its successor"),
+    "term-not-sent": (
+        mock.patch("aioraft._binding._log._fences.fences_of", check_without_fence),
+        "after its successor",
+    ),
 }
 
 WRITERS, FAULTS = 3, 5
