@@ -66,9 +66,11 @@ class Transactions(NamedTuple):
             if attempt is not joins and attempt.is_function_running:
                 attempt.before_outside_command(call)
 
-    def check_unjoined_command(self, log_id: object, call: Any) -> None:
+    def check_unjoined_command(self, log_id: object, request: object) -> None:
         """Raise `ConfigError` if a running function awaits a command that was called outside of its transaction."""
-        if (attempt := self.in_log(log_id)) is not None and attempt.is_function_running and attempt.is_for(call):
+        attempt = self.in_log(log_id)
+        is_command = isinstance(request, tuple)
+        if is_command and attempt is not None and attempt.is_function_running and attempt.is_for(request):
             raise cannot_join_error("a call that was made beforehand", "make the call in that function")
 
     def check_read(self, log_id: object, what: str, remedy: str = "call it before or after the transaction") -> None:
