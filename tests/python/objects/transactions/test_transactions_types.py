@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextvars
 import dataclasses
 import functools
 import pathlib
@@ -32,7 +31,8 @@ async def test_x2_verdicts_stay_when_the_type_of_the_keys_changes(
         await t.write(hits.add, 1)
         if changes:
             write = keys.add if kind is Set else functools.partial(keys.put, value=0)
-            await contextvars.Context().run(write, changes.pop())  # as another task would
+            with aioraft.outside_transaction():
+                await write(changes.pop())
             if has_snapshot:
                 await node.snapshot()
 
