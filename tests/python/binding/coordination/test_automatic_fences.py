@@ -159,7 +159,8 @@ async def test_after_a_loss_the_body_and_its_tasks_cannot_write_to_any_log():
         with pytest.raises(aioraft.LockLostError, match="was lost before"):
             async with holder.lock("a", ttl=2):
                 left_behind = asyncio.create_task(write_later())
-                await hits(other).add()
+                await hits(other).add(0)
+                await hits(holder).add()
                 cluster.isolate(holder.id)
                 try:
                     await asyncio.Event().wait()
