@@ -15,7 +15,7 @@ from ..._core import DriverHandle, ProposalOptions
 from .._background._handler_loops import Loops
 from .._errors import AppliedWithoutResultError, ConfigError, LockLostError, ProposalError, describe_type
 from .._runtime import runtime
-from .._runtime._fenced_bodies import FENCED_BODIES, Lease
+from .._runtime._fenced_bodies import FENCED_BODIES, FencingClaim
 from .._wire._entries import Data
 from ._claims import Claim
 
@@ -120,12 +120,15 @@ def fences_of(log: LogId, driver: DriverHandle, holding: Holding | None) -> Fenc
     another log, and of one whose body has ended.
     """
     explicit = None if holding is None else claim_of(holding, log)
-    claims: list[Lease] = []
+    claims: list[FencingClaim] = []
     for body in FENCED_BODIES.get():
         claim = body.claim
-        if body.was_lost if body.has_ended else claim.has_lapsed():
+        if body.has_ended:
+            if body.was_lost:
+                raise _lost_error([claim])
+        elif claim.has_lapsed():
             raise _lost_error([claim])
-        if not body.has_ended and claim is not explicit and claim.log == log:
+        elif claim is not explicit and claim.log == log:
             claims.append(claim)
     if explicit is not None:
         claims.append(explicit)  # last, because only that fence counts until the release's gate opens
@@ -152,7 +155,7 @@ def is_automatic(holding: Holding, log: LogId) -> bool:
     return any(claim is getattr(holding, "_claim", None) for claim in _running_claims(log))
 
 
-def _running_claims(log: LogId) -> list[Lease]:
+def _running_claims(log: LogId) -> list[FencingClaim]:
     return [body.claim for body in FENCED_BODIES.get() if not body.has_ended and body.claim.log == log]
 
 
@@ -217,7 +220,7 @@ async def find_duplicate(driver: DriverHandle, seconds: float | None, options: P
     return 0
 
 
-def _lost_error(claims: Sequence[Lease]) -> LockLostError:
+def _lost_error(claims: Sequence[FencingClaim]) -> LockLostError:
     """Return the error for a write in the bodies of these claims, one of which is lost."""
     what = " or ".join(claim.what for claim in claims)
     cause = next((claim.cause for claim in claims if claim.cause), "")

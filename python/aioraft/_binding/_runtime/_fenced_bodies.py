@@ -18,7 +18,7 @@ from ._context_variables import setting
 T = TypeVar("T")
 
 
-class Lease(Protocol):
+class FencingClaim(Protocol):
     """A `Claim` or a `TermClaim`, as this layer knows it."""
 
     @property
@@ -37,14 +37,14 @@ class FencedBody:
 
     __slots__ = ("_token", "claim", "has_ended", "last_write", "was_lost")
 
-    def __init__(self, claim: Lease) -> None:
+    def __init__(self, claim: FencingClaim) -> None:
         """Begin the body in the current context."""
         self.claim = claim
         self.has_ended = False
         self.was_lost = False
         """Whether the claim had lapsed when the body ended. The tasks that it has left behind then cannot write."""
         self.last_write: tuple[Any, ...] | None = None
-        """What `propose_fenced` may reuse for the next write."""
+        """The driver, plain options, fences and fenced options of its last write, which `propose_fenced` reuses."""
         # Tasks that start each other under locks would otherwise keep all their bodies.
         outer = [body for body in FENCED_BODIES.get() if body.was_lost or not body.has_ended]
         self._token = FENCED_BODIES.set((*outer, self))

@@ -425,7 +425,7 @@ class RemoteBackend(Backend):
         """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
         raise ConfigError("Waiters work only on nodes: on a client, use wait_until or watch_query")
 
-    # Transactions, and commands with a key or a fence
+    # Transactions, and commands with an idempotency key
 
     def check_transactions(self) -> None:
         self.route.started_driver()

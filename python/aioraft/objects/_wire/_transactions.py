@@ -111,7 +111,7 @@ class Commit(NamedTuple):
 
 
 class Guarded(NamedTuple):
-    """A single command with a key or a fence. The fence is outside of the entry's data: the engine checks it."""
+    """A single command with an idempotency key. In the entries of 0.6.0, a command with only a fence is one too."""
 
     step: bytes
     key: RequestKey | None
