@@ -7,6 +7,7 @@ scripted_process.py BUILD ADDRESSES [ID DATA_DIR ADDRESS]
 
 import ast
 import asyncio
+import contextlib
 import dataclasses
 import datetime
 import decimal
@@ -199,10 +200,13 @@ async def fenced_batch(calls, commands):
 
 async def add_under_locks(calls, ended=None):
     """Return whether a write under two locks is applied, after one of them has ended without this process's knowledge."""
-    async with calls.lock("outer", 300) as outer, calls.lock("inner", 300) as inner:
+    async with contextlib.AsyncExitStack() as stack:
+        claims = {}
+        for name in "outer", "inner":
+            claims[name] = claim = (await stack.enter_async_context(calls.lock(name, 300)))._claim
+            claim.watch = lambda: None  # a periodic check would start it, and so notice the end
         if ended is not None:
-            claim = {"outer": outer, "inner": inner}[ended]._claim
-            await claim.claims.table.release(claim.number)
+            await claims[ended].claims.table.release(claims[ended].number)
         try:
             return bool(await objects["hits"].add())
         except aioraft.LockLostError:
