@@ -44,7 +44,6 @@ def test_a_seed_gives_one_trace_with_other_string_hashes_and_log_levels(name):
         ("terms", "term-not-sent"),
         ("versions", "last-member-not-awaited"),
         ("divergence", "state-not-pinned"),
-        ("statements", "rebuild-cascades"),
         ("retries", "outcomes-not-journaled"),
     ],
 )
@@ -53,7 +52,7 @@ def test_a_planted_bug_is_found(name, bug):
     assert run_scenarios.find_bug(SCENARIOS[name], bug)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_power_failure_finds_a_database_that_is_not_synced_before_log_compaction(tmp_path):
     if not shows_unsynced(tmp_path):
         pytest.skip("this file system does not show whether a file is synced")

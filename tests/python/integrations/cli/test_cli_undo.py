@@ -101,7 +101,7 @@ async def random_call(node, rng):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow), pytest.param(3, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (2, 3))])
 async def test_a2_objects_at_random_moments_of_a_run_with_faults_are_as_a_replica_had_them(raft_cluster, typed, seed):
     rng, indexes = random.Random(seed), []
     config = dataclasses.replace(RETAINING, snapshot_trail=100)
