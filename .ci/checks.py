@@ -25,11 +25,12 @@ STAGES: Final = (
     Stage("pythons", "test-pythons"),
     Stage("lowest", "test-lowest"),
     Stage("rust", "test-rust"),
-    Stage("slow", "test-python-slow"),
-    Stage("upgrade", "test-upgrade"),  # needs the history of the repository
     Stage("instructions", "instructions", ahead="compile-instructions"),
     Stage("wheel", "wheel", ahead="compile-wheel"),
     Stage("sdist", "sdist"),
+    # These two reuse the wheel's optimised crates, which save a third of their time.
+    Stage("slow", "test-python-slow BUILD=optimised-checked"),
+    Stage("upgrade", "test-upgrade BUILD=optimised-checked", ahead="former-package"),  # needs the repository's history
 )
 """The quickest answers come first. .github/workflows/checks.yml has a job for each."""
 

@@ -87,7 +87,7 @@ def run(python: Python, wheels: str, tests: Sequence[str]) -> bool:
     commands = [
         [python.path, "-m", "venv", str(folder)],
         [*pip, "--upgrade", "pip>=25.1"],
-        [*pip, "--group", "test"],
+        [*pip, "--no-compile", "--group", "test"],  # the tests import a small part of it
         [*pip, "--no-deps", "--force-reinstall", str(wheel)],
         [program, "-m", "pytest", "-q", "-p", "no:cacheprovider", *tests],
     ]

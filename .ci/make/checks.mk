@@ -28,7 +28,10 @@ test-plain-cargo: $(BUILD_TOOLS)
 test-python: build ## Run the quick Python tests (ARGS=folders, or a test by its name)
 	$(SEEDED) $(BIN)/python -m pytest -n $(QUICK_WORKERS) --dist worksteal $(if $(AIORAFT_NIGHTLY)$(findstring ::,$(ARGS)),,-m 'not slow') $(ARGS)
 
-test-python-slow: build ## Run the Python tests that are marked as slow
+optimised-checked: venv ## Like `make build`, but with the wheel's optimised crates: slow to compile, and quick to test
+	@$(BESIDE_TESTS) $(DEVELOP) $(OPTIMISED_CHECKED) </dev/null >&2
+
+test-python-slow: $(BUILD) ## Run the Python tests that are marked as slow (BUILD=optimised-checked as in CI)
 	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m slow $(ARGS)
 
 verify-lints: venv ## Check formatting, Python's lints and imports, the workflows, and the tags of messages; compiles nothing
@@ -62,5 +65,5 @@ verify-stubs: build ## Check the stubs against the extension module, and the typ
 	$(BIN)/python -m pytest -q $(SHOWN_TYPES)
 
 .PHONY: test-core test-rust test-rust-parts test-rust-seeds test-bridge test-plain-cargo test-python
-.PHONY: test-python-slow verify-lints
+.PHONY: optimised-checked test-python-slow verify-lints
 .PHONY: verify-types verify-rust verify-stubs

@@ -45,13 +45,13 @@ test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with a
 
 FORMER_PACKAGE = $(CURDIR)/target/former/$(FORMER)/package
 
-test-upgrade: former-package ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
-	AIORAFT_FORMER=$(FORMER_PACKAGE) $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
+test-upgrade: $(BUILD) former-package ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
+	AIORAFT_FORMER=$(FORMER_PACKAGE) $(BIN)/python -m pytest -n $(QUICK_WORKERS) --dist worksteal $(or $(ARGS),tests/upgrade)
 
 # The tests build their network inside a namespace that has no other interface, and their processes end with it.
 # To test another release of aioraft, put the absolute path of its package into PYTHONPATH.
 test-deployments: ISOLATED = unshare --net --pid --fork --kill-child --mount-proc $(if $(filter-out 0,$(shell id -u)),--map-root-user)
-test-deployments: former-package .tools/sqlite/3.40 .tools/sqlite/3.54 ## Roll builds out and back on the machines of the production guide, and on the pods of the Kubernetes example
+test-deployments: build former-package .tools/sqlite/3.40 .tools/sqlite/3.54 ## Roll builds out and back on the machines of the production guide, and on the pods of the Kubernetes example
 	@command -v ip >/dev/null && command -v openssl >/dev/null || \
 		{ apt-get update -qq && apt-get install -y -qq --no-install-recommends iproute2 openssl >&2; } || \
 		{ echo "install iproute2 and OpenSSL 3: these tests need the commands ip and openssl on PATH" >&2; exit 1; }
@@ -63,14 +63,13 @@ test-deployments: former-package .tools/sqlite/3.40 .tools/sqlite/3.54 ## Roll b
 	micromamba create -q -y -p $(CURDIR)/$@ --override-channels -c conda-forge libsqlite=$*
 
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
-# It begins as a copy of ours without aioraft's own crates, and gets the demo's profile, so that little else is compiled.
-former-package: build
+# It gets the demo's profile, which compiles quickly.
+former-package: $(BUILD_TOOLS)
 	@test -d $(FORMER_PACKAGE) || git cat-file -e '$(FORMER)^{commit}' || \
 		{ echo "this clone lacks the commit $(FORMER): git fetch --unshallow" >&2; exit 1; }
-	@test -d $(FORMER_PACKAGE) || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER)/target && \
+	@test -d $(FORMER_PACKAGE) || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER) && \
 		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \
 		cp ../../../.ci/quick.toml .ci && \
-		tar -c -C ../.. --format=posix --exclude='*aioraft*' release/.fingerprint release/build release/deps | tar -x -C target && \
 		maturin build $(QUICK) $(FEATURES) --compatibility linux --target-dir target --out dist && \
 		python -m zipfile -e dist/*.whl package && rm -rf target; }
 

@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [lints, types, dashboard, clippy, stubs, test, pythons, lowest, rust, slow, upgrade, instructions, wheel, sdist]
+        stage: [lints, types, dashboard, clippy, stubs, test, pythons, lowest, rust, instructions, wheel, sdist, slow, upgrade]
     permissions:
       contents: read
     steps:
