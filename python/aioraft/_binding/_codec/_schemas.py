@@ -41,6 +41,8 @@ VALUE_KEY: Final = "_value"
 
 UNSET_KEY: Final = "_unset"
 """A model lists the fields under this key that are not in its `model_fields_set`."""
+UNSET_BYTES: Final = UNSET_KEY.encode()
+"""An encoded value without these bytes has no such list."""
 
 
 class Traits(typing.TypedDict, total=False):

@@ -639,6 +639,11 @@ class Attributes:
         )
         """Whether its commands and `wake` need `Edits`."""
 
+    @functools.cached_property
+    def exact_writers(self) -> dict[str, Callable[[object], bytes]]:
+        """Like `writers`, but models keep their `model_fields_set`. So equal values may be encoded differently."""
+        return {name: writer(self.hints[name], keeps_unset=True) for name in self.writers}
+
     def is_method(self, name: str) -> bool:
         """Whether this is a public method, which a test may replace on one object."""
         is_for_callers = not (name.startswith("_") or name in self.names or name in _RESERVED_NAMES)

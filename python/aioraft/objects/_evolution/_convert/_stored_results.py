@@ -234,11 +234,11 @@ def _parsed(local: Schema) -> Schema:
 
 def declared_translator(packed: PackedSchema, local: Schema) -> Callable[[bytes], bytes]:
     """Return what converts a value from the type that its writer has declared to the one that this build declares."""
-    return _translator(packed, local, _DECLARED)
+    return _translator(packed, local, _DECLARED, Mode.KEEPS_UNSET)
 
 
 @functools.lru_cache(1024)
-def _translator(packed: PackedSchema, local: Schema, code: int) -> Callable[[bytes], bytes]:
+def _translator(packed: PackedSchema, local: Schema, code: int, mode: Mode = Mode.PLAIN) -> Callable[[bytes], bytes]:
     """Return what converts a typed part from its writer's schema to this build's type.
 
     `code` is that of its extension.
@@ -252,7 +252,7 @@ def _translator(packed: PackedSchema, local: Schema, code: int) -> Callable[[byt
     )
     is_same_class = any(member.name == history.schemas[0].name for member in local.members)
     if code == _DECLARED or is_same_class:  # a function's annotation is the same type, whatever its name
-        return history.migrating((0,), 1, local, Mode.PLAIN, _ResultMigrating).of
+        return history.migrating((0,), 1, local, mode, _ResultMigrating).of
     return _translator_to_other_class(history, local)
 
 

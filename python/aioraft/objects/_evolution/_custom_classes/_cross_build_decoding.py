@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any, cast
 
-from ...._binding._codec._schemas import Schema, schema_of
+from ...._binding._codec._schemas import UNSET_BYTES, UNSET_KEY, Schema, schema_of
 from ...._binding._codec._values import builtin, decoder, encoder
 from ..._classes._replicated import ClassSchema
 from ..._compat.old_type_formats import infer_arguments
@@ -14,6 +14,7 @@ from .._convert._conversion import Conversion
 from .._convert._migration_call import MigrationCall
 from .._convert._migration_function_runner import MigrationRunner
 from .._convert._unknown_fields import drops_fields
+from .._convert._value_traversal import over_records, without
 from .._describe._encoding import dump, first_version_of
 from .._describe._error_hints import newer_version_message
 from .._describe._losses import losses
@@ -65,9 +66,25 @@ class BuildReader:
 
     def field(self, name: str, data: bytes) -> bytes:
         """Return a field in its present form; raises `TypeChanged`. An unknown field stays as it is."""
-        if self.is_same or name not in self._class_schema.fields:
+        if name not in self._class_schema.fields:
             return data
-        return self._conversion_of(name, is_key=False).convert(data)
+        # Stored types do not show which records are models, so these may differ even if `is_same`.
+        models = {part.name for part in self._local.state[name].walk() if part.style == "model"}
+        data = self._with_unset_of(models, name, data)
+        return data if self.is_same else self._conversion_of(name, is_key=False).convert(data)
+
+    def _with_unset_of(self, models: Collection[str], name: str, data: bytes) -> bytes:
+        """Return a field in which only these models list their unset fields. Other types would take that for a key."""
+        written = self._writer.state.get(name)
+        if written is None or UNSET_BYTES not in data:
+            return data
+        if all(part.name in models for part in written.walk() if part.kind == "record"):
+            return data
+
+        def change(fields: Any, record: Schema) -> Any:
+            return fields if record.name in models else without(fields, UNSET_KEY)
+
+        return encoder()(over_records(builtin(data), written, change))
 
     def rows(self, table: str, keys: list[Any], values: list[bytes]) -> tuple[list[Any], list[bytes]]:
         """Return rows of a table in their present form; raises `TypeChanged`."""
@@ -140,7 +157,8 @@ class BuildReader:
 
     def for_object_migration(self, name: str, data: bytes) -> Any:
         """Return a field, or a value of a table, as a migration of the replicated class gets it: as builtin types."""
-        return self._conversion_of(name, is_key=False, is_for_migration=True).migrated(data)
+        conversion = self._conversion_of(name, is_key=False, is_for_migration=True)
+        return conversion.migrated(self._with_unset_of((), name, data))
 
     def migrate_object(self, values: dict[str, Any], version: int) -> dict[str, Any]:
         """Run the replicated class's migrations from the writer's version up to `version`. Raises `TypeChanged`."""

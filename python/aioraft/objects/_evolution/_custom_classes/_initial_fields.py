@@ -19,10 +19,15 @@ _SAVED_KEY: Final = ""
 """The key in `Fields` under which the result of `Replicated.save` is stored."""
 
 
-def write_fields(target: Replicated) -> Fields:
-    """Return the encoded fields of an object; raises TypeError if one cannot be encoded."""
+def write_fields(target: Replicated, *, keeps_unset: bool = False) -> Fields:
+    """Return the encoded fields of an object; raises TypeError if one cannot be encoded.
+
+    With `keeps_unset`, models keep their `model_fields_set`, on which later commands may depend.
+    """
+    class_schema = target._schema()
+    writers = class_schema.exact_writers if keeps_unset else class_schema.writers
     encoded: Fields = {}
-    for name, write_field in target._schema().writers.items():
+    for name, write_field in writers.items():
         try:
             encoded[name] = write_field(getattr(target, name))
         except (TypeError, ValueError, OverflowError) as error:
@@ -165,7 +170,7 @@ class InitialFields:
         if changed:  # as a rule all nodes have the same values, and `load` need not run again
             initial |= changed
             subclasses = {field: widened for field, widened in save_subclasses(target).items() if field not in changed}
-            saved = read_fields(target, write_fields(target) | changed)
+            saved = read_fields(target, write_fields(target, keeps_unset=True) | changed)
             restore_subclasses(target, subclasses)
             target.load(saved)
 

@@ -51,7 +51,7 @@ def save_subclasses(target: Replicated) -> dict[str, WidenedField]:
             found = sorted({cls for _, cls in subclasses_in(declared, value)}, key=_lineage_of)
             if found:
                 schema = _widened(declared, tuple((cls.__name__, cls) for cls in found))
-                data = encoder()(Lowering(keeps_unset=False).of(schema)(value))
+                data = encoder()(Lowering(keeps_unset=True).of(schema)(value))
                 version = local_types_of(class_schema).version
                 saved[name] = WidenedField(version, [*map(_lineage_of, found)], pack_schema(schema), data)
         except _CODEC_ERRORS as error:

@@ -10,10 +10,10 @@ import contextlib
 import functools
 import inspect
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Union, cast
+from typing import Any, Union, cast
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._schemas import UNSET_KEY, Schema
+from ...._binding._codec._schemas import UNSET_BYTES, Schema
 from ...._binding._codec._values import builtin, decoder, encoder, raw, trusting_writer
 from ...._binding._wire._outcomes import ENVELOPE, Encoded, Envelope
 from ..._classes._replicated import ClassSchema
@@ -30,8 +30,6 @@ from .._convert._translation import Misfit, Mode, NeedsReadersCode
 from .._describe._error_hints import WHOLE_VALUE
 from .._describe._losses import SCALARS, losses
 from ._declarations import declaration_of
-
-_UNSET_BYTES: Final = UNSET_KEY.encode()
 
 
 class SchemaAdapter:
@@ -118,7 +116,7 @@ class UntypedAdapter(SchemaAdapter):
     def to_caller(self, stored: bytes) -> bytes:
         """Return a stored value without the lists of unset fields, which builtin types would show as a field."""
         data = super().to_caller(stored)
-        return self._canonical(self.number, data) if self._has_unset and _UNSET_BYTES in data else data
+        return self._canonical(self.number, data) if self._has_unset and UNSET_BYTES in data else data
 
     def check(self, data: bytes) -> None:
         problem = self._why_unfit(self.number, data)
