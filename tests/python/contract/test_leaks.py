@@ -157,10 +157,11 @@ async def leaks(call):
     return True
 
 
+@pytest.mark.mostly_slow("state machine-node", "objects-node")
 @pytest.mark.skipif(not sys.getallocatedblocks(), reason="needs Python's own allocator")
 @pytest.mark.skipif(bool(sysconfig.get_config_var("Py_GIL_DISABLED")), reason="its count of blocks includes freed ones")
 @pytest.mark.usefixtures("cheap_collections")
-@pytest.mark.parametrize("caller", ["node", pytest.param("client", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("caller", ["node", "client"])
 @pytest.mark.parametrize("subject", SUBJECTS)
 async def test_calls_leave_no_objects_behind(subject, caller, monkeypatch):
     monkeypatch.setattr("aioraft.objects._watching._waiting._KEPT", 50)  # the changes from which a watch can resume

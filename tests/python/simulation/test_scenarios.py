@@ -19,7 +19,7 @@ def all_is_logged(caplog):
     caplog.set_level(logging.INFO)
 
 
-@pytest.mark.mostly_slow("bank", "jobs", "leases", "releases", "takeover")
+@pytest.mark.mostly_slow("jobs", "leases", "releases")
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_scenario_passes(name):
     assert SCENARIOS[name].run(1).applied > 50

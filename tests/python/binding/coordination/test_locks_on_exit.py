@@ -37,6 +37,7 @@ async def cluster_with_holder_node(folder: pathlib.Path, **config: Any) -> Async
             )
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("leader", [1, 3], ids=["follower", "leader"])
 async def test_the_locks_of_a_killed_node_are_free_at_once(tmp_path: pathlib.Path, leader: int) -> None:
     async with cluster_with_holder_node(tmp_path) as (places, process):

@@ -121,5 +121,6 @@ async def test_it_works_at_a_start_in_a_group_and_beside_objects(tmp_path):
                 assert caller.state_machine.is_halfway.is_set()
 
 
+@pytest.mark.slow
 def test_the_simulation_calls_the_function():
     assert Simulation(1, 3, Pair, command=[b"1", b"2"]).run().snapshots

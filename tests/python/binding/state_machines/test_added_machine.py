@@ -392,6 +392,7 @@ async def probe(worker, migrations):
     return reason
 
 
+@pytest.mark.slow
 def test_a_build_whose_migrations_wait_is_ready_and_runs_them_after_the_last_member(caplog):
     async def script(machines):
         programs = await half_deployed(machines, DATABASE)

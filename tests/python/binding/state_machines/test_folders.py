@@ -212,6 +212,7 @@ def test_the_simulation_passes_a_sound_state_machine_and_repeats_its_run(kind):
     assert report.digest == simulate(kind).digest
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize(
     ("kind", "check"),
     [
@@ -231,6 +232,7 @@ def test_the_simulation_finds_a_wrong_position_and_a_state_that_is_not_durable(k
     assert raised.value.check == check
 
 
+@pytest.mark.slow
 def test_the_simulation_warns_of_a_database_that_it_cannot_restart():
     class Elsewhere(aioraft.StateMachine[None]):
         def apply(self, entry):

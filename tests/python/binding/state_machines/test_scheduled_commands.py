@@ -108,6 +108,7 @@ async def test_a_leader_that_is_cut_off_does_not_send_its_command_after_its_succ
         assert len(await leader.query(b"")) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_it_wakes_a_resting_group():
     async with Cluster(3, groups={"desks": Reminders}) as cluster:
@@ -174,6 +175,7 @@ def returning(value):
     return type("Wrong", (Reminders,), {"scheduled_command": lambda self: value})
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("kind", "logged", "entries_max"),
@@ -229,6 +231,7 @@ def test_a_blocking_node_has_a_schedule_and_watches(tmp_path):
         assert len(next(answers)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_the_simulation_checks_scheduled_commands_too():
     class Local(Reminders):

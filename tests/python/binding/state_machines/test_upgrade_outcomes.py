@@ -43,6 +43,7 @@ class Untouchable(Stock2):
         raise OSError("this build must not run the upgrade")
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("next_build", [Stock, Untouchable])
 @pytest.mark.parametrize("is_decided", [False, True])
 @pytest.mark.parametrize("leader", [1, 3])

@@ -83,6 +83,7 @@ async def test_a_new_member_passes_a_failed_upgrade(next_build, as_built, tmp_pa
         assert await versions(cluster) == [(1, [])] * 4
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("in_group", [False, True])
 async def test_a_mended_upgrade_is_tried_only_once_all_members_have_it(in_group, tmp_path):
@@ -278,6 +279,7 @@ async def test_a_backup_has_the_version_of_its_moment(of_a_moment, tmp_path, cap
             assert node.state_machine.versions[-1] == node.status().machine_version == 2
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_the_simulation_begins_at_the_version_of_the_class():
     class Checked(Stock3):

@@ -330,6 +330,7 @@ async def test_a_watch_that_needs_a_version_is_answered_in_it(way, tmp_path):
         assert await anext(caller.watch(b"upgrades", needs=3)) == [2, 3]
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_client", [False, True])
 async def test_a_watch_waits_for_the_deployment_and_continues_after_a_failed_upgrade(is_client, tmp_path):

@@ -186,6 +186,7 @@ def test_the_real_functions_are_back_afterwards() -> None:
     assert functions() == before
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("days", [0.01, 7, 3 * 365])
 def test_a_deadline_that_is_compared_with_the_local_clock_is_found(days: float) -> None:
     class Expires(Stock):

@@ -38,6 +38,7 @@ class Compressed(IntegerKeys):
         super().restore(zlib.decompress(data))
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("machine", [IntegerKeys, Tuples, Compressed])
 def test_a_type_that_json_loses_is_found_with_its_attribute(machine: type[Stock]) -> None:
     with pytest.raises(SimulationError, match=rf"{machine.__name__}\.extra\[.* is") as caught:

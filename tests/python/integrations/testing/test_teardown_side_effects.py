@@ -123,6 +123,7 @@ def test_a_cluster_is_checked_while_its_mock_is_in_place():
     assert (post.call_count > calls, SENT) == (True, [])
 
 
+@pytest.mark.slow
 def test_a_simulation_is_not_replayed_once_its_mock_is_gone():
     with PATCHES["post"]():
         simulation = simulate(Announces)
