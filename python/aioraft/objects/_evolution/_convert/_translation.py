@@ -30,7 +30,7 @@ from .._describe._error_hints import (
 from .._describe._field_identity import is_removed, matching_keys, unmatched_keys
 from .._describe._losses import SCALARS, losses
 from .._describe._schema_pairing import counterpart, may_fit, moved_members, paired_parts
-from ._value_traversal import Converter, by_member, fields_in, over_parts, over_records, record_of, without
+from ._value_traversal import Converter, by_member, fields_in, over_parts, record_of, without, without_unset
 
 DistinctNames: TypeAlias = Set[tuple[str, str]]
 """Pairs of names of which one must not be taken for a new name of the other: two classes that some union has had
@@ -83,7 +83,7 @@ def _has_records(schema: Schema) -> bool:
 
 def _convert_without_unset(old: Schema, convert: Converter, value: Any) -> Any:
     """Convert models to builtin types, in which the list of unset fields would look like a field."""
-    return convert(over_records(value, old, lambda fields, _: without(fields, UNSET_KEY)))
+    return convert(without_unset(value, old))
 
 
 class Translation:

@@ -5,7 +5,7 @@ A value of an unexpected form is passed on as it is: the decoder that gets it in
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Collection, Mapping, Set
 from typing import Any, Final, TypeAlias
 
 from ...._binding._codec._lowering import as_key, encoder, revealing_encoder, unchanged
@@ -169,6 +169,15 @@ def over_records(
         if part.parts:
             value[index] = over_records(value[index], part, change, foreign_keys)
     return value
+
+
+def without_unset(value: Any, schema: Schema, kept: Collection[str] = ()) -> Any:
+    """Remove the lists of unset fields from a value's records, except from those named in `kept`. Works in place."""
+
+    def strip(fields: Any, record: Schema) -> Any:
+        return fields if record.name in kept else without(fields, UNSET_KEY)
+
+    return over_records(value, schema, strip)
 
 
 def parts_in(value: Any, schema: Schema | None) -> list[tuple[Any, Schema]]:

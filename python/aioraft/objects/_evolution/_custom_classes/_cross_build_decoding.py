@@ -6,7 +6,7 @@ import functools
 from collections.abc import Collection, Iterable
 from typing import Any, cast
 
-from ...._binding._codec._schemas import UNSET_BYTES, UNSET_KEY, Schema, schema_of
+from ...._binding._codec._schemas import UNSET_BYTES, Schema, schema_of
 from ...._binding._codec._values import builtin, decoder, encoder
 from ..._classes._replicated import ClassSchema
 from ..._compat.old_type_formats import infer_arguments
@@ -14,7 +14,7 @@ from .._convert._conversion import Conversion
 from .._convert._migration_call import MigrationCall
 from .._convert._migration_function_runner import MigrationRunner
 from .._convert._unknown_fields import drops_fields
-from .._convert._value_traversal import over_records, without
+from .._convert._value_traversal import without_unset
 from .._describe._encoding import dump, first_version_of
 from .._describe._error_hints import newer_version_message
 from .._describe._losses import losses
@@ -80,11 +80,7 @@ class BuildReader:
             return data
         if all(part.name in models for part in written.walk() if part.kind == "record"):
             return data
-
-        def change(fields: Any, record: Schema) -> Any:
-            return fields if record.name in models else without(fields, UNSET_KEY)
-
-        return encoder()(over_records(builtin(data), written, change))
+        return encoder()(without_unset(builtin(data), written, models))
 
     def rows(self, table: str, keys: list[Any], values: list[bytes]) -> tuple[list[Any], list[bytes]]:
         """Return rows of a table in their present form; raises `TypeChanged`."""
