@@ -28,7 +28,7 @@ STAGES: Final = (
     Stage("instructions", "instructions", ahead="compile-instructions"),
     Stage("wheel", "wheel", ahead="compile-wheel"),
     Stage("sdist", "sdist"),
-    # These two reuse the wheel's optimised crates, which save a third of their time.
+    # These two reuse the wheel's optimised crates, which save a third of the slow tests' time.
     Stage("slow", "test-python-slow BUILD=optimised-checked"),
     Stage("upgrade", "test-upgrade BUILD=optimised-checked", ahead="former-package"),  # needs the repository's history
 )

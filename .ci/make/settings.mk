@@ -50,7 +50,7 @@ STUBS = $(BIN)/maturin generate-stubs $(TESTED:--release=--profile=release)
 # Builds the extension module into .venv.
 DEVELOP = PIP_QUIET=1 VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/maturin develop --compression-method stored --group build --extras cli
 # The target that builds the extension module for the slow tests and the upgrade tests. CI chooses `optimised-checked`.
-BUILD ?= build
+BUILD := build
 ANNOUNCE_BUILD = test -d target/release || echo "Building aioraft and what it depends on; the first time this takes some minutes." >&2
 BUILD_FOR_DEMO = $(ANNOUNCE_BUILD); $(DEVELOP) $(QUICK) $(FEATURES) </dev/null >&2
 BUILD_FOR_TESTS = $(ANNOUNCE_BUILD); $(DEVELOP) $(TESTED) </dev/null >&2
@@ -64,7 +64,7 @@ LIST_TARGETS := sed -n -e 's/^\#\#@ \(.*\)/\1:/p' -e 's/^\([a-z-]*\):.*\#\# \(.*
 # Cargo locks its target directory. With their own, `make instructions` and `make wheel` can compile while tests run.
 BESIDE_TESTS := CARGO_TARGET_DIR="$(CURDIR)/target/optimised"
 INSTRUCTIONS := $(BESIDE_TESTS) cargo bench --quiet --package aioraft-benches --bench instructions
-# The wheel's build, but for the bridge. Its only tests are in Python, so it keeps its checks, and gets the echo driver.
+# Optimised like a wheel. The bridge is mostly tested from Python, so it also gets its checks and the echo driver.
 OPTIMISED_CHECKED := --release --features echo $(addprefix --config profile.release.package.aioraft.,debug-assertions=true overflow-checks=true)
 
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
