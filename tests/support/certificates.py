@@ -46,6 +46,7 @@ class Authority:
         other_hosts: Sequence[str] = (),
         role: str | None = None,
         dns_role: str | None = None,
+        uri: str | None = None,
         life: datetime.timedelta = DEFAULT_LIFETIME,
         age: datetime.timedelta = DEFAULT_AGE,
         key: ec.EllipticCurvePrivateKey | None = None,
@@ -63,6 +64,8 @@ class Authority:
         )
         if role is not None:
             names.append(x509.UniformResourceIdentifier(f"aioraft:role:{role}"))
+        if uri is not None:
+            names.append(x509.UniformResourceIdentifier(uri))
         key = key or ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         certificate = self._certificate(subject, key, life, age)

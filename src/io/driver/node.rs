@@ -235,8 +235,11 @@ impl Driver {
         let driver = wake.clone();
         let peer_admission =
             Rc::new(PeerAdmission::new(members.clone(), move || driver.notify_one(), options.tuning.admin_from));
-        let network_options =
-            transport::NetworkOptions { tls: tls.map(Rc::new), ..transport::NetworkOptions::of_node(&options.tuning) };
+        let network_options = transport::NetworkOptions {
+            tls: tls.map(Rc::new),
+            admits_only_own_user: options.admits_only_own_user,
+            ..transport::NetworkOptions::of_node(&options.tuning)
+        };
         let mut network =
             Network::start(listener, options.id, peer_admission, network_options, events.clone(), snapshots.clone())
                 .map_err(listen_error)?;

@@ -12,7 +12,7 @@ use proc as system;
 use lsof as system;
 
 #[cfg(any(test, target_vendor = "apple"))]
-mod lsof;
+pub(super) mod lsof;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod proc;
 

@@ -7,6 +7,8 @@
 //! | [`files`] | the operations on files that differ between Unix and Windows |
 //! | [`inherited`] | closes a node's files in forked children |
 //! | [`holders`] | finds the processes that use a TCP port or a file |
+//! | [`socket_owner`] | finds out whether this user has opened a loopback connection |
+//! | `windows` | users and error codes on Windows |
 //! | [`blocking`] | the threads for the blocking work of tasks |
 //! | [`panics`] | stops a node or client whose task has panicked |
 //! | [`descriptors`] | waits while no file descriptor is free |
@@ -20,3 +22,6 @@ pub mod holders;
 pub mod inherited;
 pub mod nonces;
 pub(crate) mod panics;
+pub(crate) mod socket_owner;
+#[cfg(windows)]
+pub(crate) mod windows;

@@ -84,6 +84,8 @@ pub struct NetworkOptions {
     pub now: fn() -> Now,
     /// This node's certificates. Without them, connections are neither encrypted nor authenticated.
     pub tls: Option<Rc<Tls>>,
+    /// Whether only processes of this user and of root may connect. The node must listen on 127.0.0.1.
+    pub admits_only_own_user: bool,
     /// Whether peers on this machine may release this node's locks when this process has exited (rule L3).
     pub sends_process_mark: bool,
     /// Resolves names.
@@ -123,6 +125,7 @@ impl Default for NetworkOptions {
             client_silence_timeout: Duration::from_secs(15),
             now: Now::default,
             tls: None,
+            admits_only_own_user: false,
             sends_process_mark: false,
             resolver: Resolver::system(),
         }

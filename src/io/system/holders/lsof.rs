@@ -17,11 +17,16 @@ pub fn listening_at(port: u16) -> Vec<(u32, String)> {
     run(&[format!("-iTCP:{port}").as_ref(), "-sTCP:LISTEN".as_ref()])
 }
 
-/// Runs `lsof` without warnings, and without looking up names of addresses and ports.
 fn run(args: &[&OsStr]) -> Vec<(u32, String)> {
+    parse_processes(&output("pc", args))
+}
+
+/// Runs `lsof` without warnings, and without looking up names of addresses and ports. It prints a line for each of the
+/// `fields`. The output is empty if it fails.
+pub fn output(fields: &str, args: &[&OsStr]) -> String {
     let mut command = Command::new(PROGRAM);
-    command.args(["-w", "-n", "-P", "-F", "pc"]).args(args).stdin(Stdio::null());
-    command.output().map_or_else(|_| Vec::new(), |output| parse_processes(&String::from_utf8_lossy(&output.stdout)))
+    command.args(["-w", "-n", "-P", "-F", fields]).args(args).stdin(Stdio::null());
+    command.output().map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
 /// Parses the output. The first letter of a line is its type: `p` for a process' id, and then `c` for its name. Other

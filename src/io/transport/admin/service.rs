@@ -48,6 +48,8 @@ struct Tool {
     version: u8,
     /// The role from its handshake, which limits its requests.
     role: Role,
+    /// Whether its certificate admits a new member.
+    may_join: bool,
     capabilities: Capabilities,
     /// Set for a joining node whose release is too old.
     release_refusal: Option<Refusal>,
@@ -124,6 +126,7 @@ pub(in crate::transport) fn admit(
         number,
         version: handshake.version,
         role: handshake.hello.role,
+        may_join: handshake.rights.join,
         capabilities: handshake.hello.capabilities,
         release_refusal,
         in_flight: Cell::new(0),
@@ -256,6 +259,15 @@ impl Tool {
         let mut request = decode_request(&body)?;
         if self.role == Role::Join && !matches!(request.ask, Some(AdminOperation::Join(_))) {
             let reason = "a connection for joining the cluster accepts no other request";
+            return Err(ToolEnd::Refused(Refusal::new(RefusalCode::Role, reason)));
+        }
+        // A request without an address only asks a question, which a recorded member may do.
+        if self.role == Role::Join
+            && !self.may_join
+            && matches!(&request.ask, Some(AdminOperation::Join(join)) if !join.address.is_empty())
+        {
+            let reason = "the certificate of the joining node has a role that is not a valid role URI: issue one with \
+                          the name URI:aioraft:role:peer";
             return Err(ToolEnd::Refused(Refusal::new(RefusalCode::Role, reason)));
         }
         let timeout_max_ms = u64::try_from(options.admin_timeout_max.as_millis()).unwrap_or(u64::MAX);

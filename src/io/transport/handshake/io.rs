@@ -15,10 +15,12 @@ use crate::messages::handshake::{
     decode_refusal, encode_confirm, encode_offer, encode_refusal,
 };
 use crate::messages::wire::{FrameKind, HEADER_LEN, WireError};
+use crate::system::socket_owner;
 use crate::transport::common::process::{LocalProcess, OwnMark};
 use crate::transport::framing::frames::{FrameError, read_handshake};
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::certificate::{Rights, check_name};
+use crate::transport::tls::access;
+use crate::transport::tls::certificate::{self, Rights, check_name};
 use crate::transport::tls::issuer::Issuer;
 use crate::transport::tls::secure::{self, TlsHandshakeError};
 use crate::transport::tls::stream::{MaybeTlsStream, send};
@@ -161,15 +163,18 @@ async fn dial_on_stream(
     role: Role,
 ) -> Result<Handshake, HandshakeError> {
     let refused = |refusal| HandshakeError::ByUs { peer, refusal };
-    let rights = secure::rights(peers, stream).map_err(refused)?;
-    // A certificate that is only for clients or tools must not answer as a node.
-    rights.check(Role::Peer, &format!("the certificate of node {peer}")).map_err(refused)?;
+    // A certificate that is only for clients or tools must not answer as a node, and gets no Hello.
+    if let Some(certificate) = stream.certificate() {
+        certificate::check_node(Some(certificate), &format!("node {peer}")).map_err(refused)?;
+    }
     let own_process = create_own_mark(peers, role);
     let ours = Hello { role, process: own_process.as_ref().map(|own| own.mark), ..peers.peer_admission.hello(peer) };
     send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours.clone()))?).await?;
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(|refusal| HandshakeError::ByThem { peer, refusal })?;
     check_dialled_id(peer, &offer.hello).map_err(refused)?;
+    let as_node = Hello { role, ..offer.hello.clone() };
+    let rights = access::check(peers, stream, &as_node, &format!("the certificate of node {peer}")).map_err(refused)?;
     let version = check_node(&ours, &offer, peers).await.map_err(refused)?;
     let handshake = Handshake::new(offer.hello, version, rights, Issuer::of(stream, peers));
     send(stream, &encode_confirm()).await?;
@@ -228,6 +233,9 @@ async fn accept_on_stream(
     };
     let ours = || Hello { role, ..peer_admission.hello(from) };
     let check = async {
+        if peers.options.admits_only_own_user {
+            check_user(stream.socket(), peers).await?;
+        }
         // Peer admission, which decides whether a peer may connect, also stores data about the peer. It must not do so
         // for a dialer that merely claims to be a node, so the certificate is checked first.
         let rights = check_certificate(stream, &offer.hello, peers)?;
@@ -268,25 +276,29 @@ async fn accept_on_stream(
     Ok(handshake)
 }
 
+/// Checks that the dialer is a process of this node's user, or of root.
+async fn check_user(socket: &TcpStream, peers: &Peers) -> Result<(), Refusal> {
+    if let (Ok(client), Ok(server)) = (socket.peer_addr(), socket.local_addr())
+        && peers.tasks.blocking(move || socket_owner::is_own_user_or_root(client, server)).await == Some(true)
+    {
+        return Ok(());
+    }
+    let reason = "this node was given no address, so its port admits only the node's own user and root: connect as \
+                  that user, or set AIORAFT_LISTEN to a loopback address to admit all users of the machine";
+    Err(Refusal::new(RefusalCode::Role, reason))
+}
+
 /// Checks the dialer's certificate against its Hello. The certificate must allow the dialer's role. A node's
 /// certificate must also be for one of the host names at which this node dials that node. If this node knows no address
 /// of the dialer (a new node, or not a member), the certificate must be for the host name that the dialer advertises.
 fn check_certificate(stream: &MaybeTlsStream, hello: &Hello, peers: &Peers) -> Result<Rights, Refusal> {
-    let rights = secure::rights(peers, stream)?;
     let owner = match hello.role {
         Role::Peer | Role::Snapshot => format!("the certificate of node {}", hello.from),
         Role::Join => "the certificate of the joining node".to_owned(),
         Role::Admin => "the certificate of the operator's tool".to_owned(),
         Role::Client => "the client's certificate".to_owned(),
     };
-    rights.check(hello.role, &owner).map_err(|refusal| match stream.certificate() {
-        Some(_) => refusal,
-        None => {
-            let reason =
-                format!("at node {}, only clients may connect without a certificate: give cert= and key=", peers.me);
-            Refusal::new(RefusalCode::Certificate, reason)
-        }
-    })?;
+    let rights = access::check(peers, stream, hello, &owner)?;
     if let Role::Peer | Role::Snapshot = hello.role
         && let Some(certificate) = stream.certificate()
     {

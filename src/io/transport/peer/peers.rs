@@ -37,6 +37,7 @@ use crate::transport::handshake::refusals::LogLimits;
 use crate::transport::options::NetworkOptions;
 use crate::transport::snapshots::SnapshotTransfers;
 use crate::transport::snapshots::frames::DIAL_REQUEST;
+use crate::transport::tls::access::Holder;
 use crate::transport::tls::stream::MaybeTlsStream;
 
 /// A batch of this size is sent at once. Smaller ones wait until the driver's round (one pass of its loop) ends.
@@ -92,6 +93,8 @@ struct Peer {
     inbound: Vec<Rc<Connection>>,
     /// The last start of the peer that was connected.
     start: Option<PeerStart>,
+    /// The holder of the certificate with which the peer last connected.
+    holder: Option<Holder>,
     /// The peer's current start and its process, while the peer is connected and runs on this machine (rule L3).
     local_process: Option<(Origin, LocalProcess)>,
     /// The number of the [`Self::route`] that was last reported to the driver.
@@ -114,6 +117,7 @@ impl Peer {
             dialled: None,
             inbound: Vec::new(),
             start: None,
+            holder: None,
             local_process: None,
             reported_route: None,
             used_routes: BTreeSet::new(),
@@ -220,6 +224,7 @@ impl Peers {
             }
         }
         let endpoint = if dialled { stream.socket().peer_addr().ok() } else { None };
+        let holder = stream.certificate().map(Holder::of);
         let (socket, session) = stream.into_parts();
         let (read, write) = socket.into_split();
         let number = self.last_connection_number.get() + 1;
@@ -248,6 +253,7 @@ impl Peers {
             let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
             let has_ended = PeerStart::observe(&mut peer.start, boot, endpoint);
             peer.local_process = local;
+            peer.holder = holder;
             if dialled {
                 peer.dialled = Some(connection);
                 peer.dial_error = None;
@@ -531,6 +537,16 @@ impl Peers {
         let epoch_ns = peer.traffic.epoch_ns();
         let memory = peer.traffic.memory.get();
         PeerTraffic { connections, sent_bytes, received_bytes, sending, receiving, epoch_ns, memory }
+    }
+
+    /// Whether a peer has last connected with a certificate of `holder`.
+    pub fn has_seen_certificate_of(&self, holder: &Holder) -> bool {
+        self.peers.borrow().values().any(|peer| peer.holder.as_ref() == Some(holder))
+    }
+
+    /// Whether a peer has not presented a certificate since this node's start.
+    pub fn has_unseen_certificates(&self) -> bool {
+        self.peers.borrow().values().any(|peer| peer.holder.is_none())
     }
 
     pub fn certificates_trouble(&self) -> Option<String> {

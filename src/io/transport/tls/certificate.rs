@@ -10,7 +10,8 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use crate::messages::handshake::{Refusal, RefusalCode, Role};
 use crate::messages::wire::printable;
-use crate::transport::tls::{dns_roles, provider};
+use crate::transport::tls::misplaced_roles::MisplacedRoles;
+use crate::transport::tls::provider;
 
 /// A URI name with this prefix limits a certificate to the role that follows.
 pub const ROLE_URI_PREFIX: &str = "aioraft:role:";
@@ -22,8 +23,10 @@ pub(super) const NOT_VERSION_3: &str = "is X.509 version 1 or 2, and only versio
 /// What the other side of a connection may do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rights {
-    /// Be a node of the cluster, or request to become one.
+    /// Be a node of the cluster.
     pub peer: bool,
+    /// Request to become one.
+    pub join: bool,
     /// Read, as a client.
     pub read: bool,
     /// Write, as a client.
@@ -34,9 +37,9 @@ pub struct Rights {
 
 impl Rights {
     /// The rights of every connection if the node has no TLS.
-    pub const ALL: Self = Self { peer: true, read: true, write: true, admin: true };
+    pub const ALL: Self = Self { peer: true, join: true, read: true, write: true, admin: true };
     /// The default rights of a connection without a certificate.
-    pub const NONE: Self = Self { peer: false, read: false, write: false, admin: false };
+    pub const NONE: Self = Self { peer: false, join: false, read: false, write: false, admin: false };
     /// The rights of a certificate without roles. It does not allow operators' commands, which need the role `admin`.
     pub(super) const WITHOUT_ROLES: Self = Self { admin: false, ..Self::ALL };
     /// The rights of a client.
@@ -49,7 +52,7 @@ impl Rights {
         let mut rights = None;
         for role in roles {
             let more = match role {
-                "peer" => Self { peer: true, ..Self::CLIENT },
+                "peer" => Self::WITHOUT_ROLES,
                 "client" => Self::CLIENT,
                 "read-only" => Self::READ_ONLY,
                 "admin" => Self { admin: true, ..Self::NONE },
@@ -63,6 +66,7 @@ impl Rights {
     fn union(self, more: Self) -> Self {
         Self {
             peer: self.peer || more.peer,
+            join: self.join || more.join,
             read: self.read || more.read,
             write: self.write || more.write,
             admin: self.admin || more.admin,
@@ -102,19 +106,21 @@ impl Rights {
 /// The rights that a certificate gives; none if it cannot be read.
 pub fn rights_of(certificate: &CertificateDer<'_>) -> Rights {
     let Ok(parsed) = EndEntityCert::try_from(certificate) else { return Rights::NONE };
-    let mut roles = parsed.valid_uri_names().filter_map(|name| name.strip_prefix(ROLE_URI_PREFIX)).peekable();
-    if roles.peek().is_none() {
-        return dns_roles::rights_of(certificate);
+    match MisplacedRoles::of(certificate) {
+        Some(misplaced) => misplaced.rights(),
+        None => Rights::from_roles(parsed.valid_uri_names().filter_map(|name| name.strip_prefix(ROLE_URI_PREFIX))),
     }
-    Rights::from_roles(roles)
 }
 
-/// Checks that the certificate `presented` by the node at `address` is not only for clients or tools.
+/// Checks that the certificate `presented` by the node at `address` is not only for clients or tools. The caller has
+/// chosen that address as a member's, so the exception for members with misplaced roles applies.
 ///
 /// # Errors
 /// The certificate is only for clients or tools, or the node has presented none.
 pub fn check_node(presented: Option<&CertificateDer<'_>>, address: &str) -> Result<(), Refusal> {
-    presented.map(rights_of).unwrap_or_default().check(Role::Peer, &format!("the certificate of {address}"))
+    let kept = presented.and_then(MisplacedRoles::of).and_then(|misplaced| misplaced.rights_of_member());
+    let rights = kept.or_else(|| presented.map(rights_of)).unwrap_or_default();
+    rights.check(Role::Peer, &format!("the certificate of {address}"))
 }
 
 /// When a certificate is valid, in seconds since 1970; `None` if it cannot be read.
@@ -238,7 +244,7 @@ mod tests {
     #[test]
     fn roles_limit_rights_and_combine_and_unknown_roles_give_none() {
         let rights = |roles: &[&str]| rights_of(&certificate(&["app-1"], roles));
-        let both = Rights { read: true, write: true, admin: true, peer: false };
+        let both = Rights { admin: true, ..Rights::CLIENT };
         for (roles, expected) in [
             (&[][..], Rights { admin: false, ..Rights::ALL }),
             (&["spiffe://cluster/app-1"], Rights { admin: false, ..Rights::ALL }),

@@ -3,7 +3,7 @@
 //! Nothing here verifies a certificate. The results only remove rights, or explain an error.
 //!
 //! No X.509 library can replace this module, because it must read every certificate that webpki accepts. Otherwise a
-//! certificate would either keep the rights that its DNS names remove, or lose those that a running member needs.
+//! certificate would either keep the rights that its misplaced roles remove, or lose those that a running member needs.
 //! webpki does not look inside the subject, and reads alternative names only as far as it needs them. The libraries
 //! parse all of it, or return nothing:
 //!
@@ -79,6 +79,12 @@ impl<'a> Fields<'a> {
         let subject = fields.next_with(SEQUENCE)?;
         let public_key = fields.next_with(SEQUENCE)?;
         Some(Self { issuer, subject, public_key, after_public_key: fields })
+    }
+
+    /// The values in the subject, such as the common name.
+    pub fn subject_values(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let attributes = Values(self.subject).flat_map(|(_, set)| Values(set));
+        attributes.filter_map(|(_, type_and_value)| Some(Values(type_and_value).nth(1)?.1))
     }
 
     /// The subject alternative names; `None` if the certificate lacks that extension.

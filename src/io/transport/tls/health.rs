@@ -11,7 +11,8 @@ use webpki::{KeyUsage, anchor_from_trusted_cert};
 use crate::messages::handshake::Role;
 use crate::transport::tls::certificate::{NOT_VERSION_3, check_name, rights_of, validity_s, verify_chain};
 use crate::transport::tls::der::Fields;
-use crate::transport::tls::{TlsError, TlsFiles, algorithms, dns_roles};
+use crate::transport::tls::misplaced_roles::MisplacedRoles;
+use crate::transport::tls::{TlsError, TlsFiles, algorithms};
 
 /// Warnings start this long before a certificate expires, but not before the last 30% of its lifetime.
 const WARN_BEFORE_EXPIRY_S: u64 = 30 * DAY_S;
@@ -19,14 +20,14 @@ const DAY_S: u64 = 24 * 60 * 60;
 
 /// The result of checking one version of a node's files. Times are in seconds since 1970.
 pub(super) struct Health {
-    certificate: CertificateDer<'static>,
+    pub certificate: CertificateDer<'static>,
     valid_from_s: u64,
     /// Why peers with the same `ca=` refuse the certificate, whatever its dates and names.
     defect: Option<String>,
     /// Set if the certificate lacks the node's host name, which an earlier one had.
     name_mismatch: Option<String>,
-    /// See [`dns_roles::warning`]. `None` once it was logged.
-    pub role_warning: Option<String>,
+    /// Set if peers accept the certificate only from a recorded member.
+    misplaced_roles: Option<String>,
     chain_expiry: Option<Expiry>,
     ca_expiry: Option<Expiry>,
 }
@@ -45,7 +46,7 @@ impl Health {
             valid_from_s,
             defect: role_defect(certificate).or_else(|| chain_defect(chain, roots, valid_from_s)),
             name_mismatch: None,
-            role_warning: dns_roles::warning(certificate),
+            misplaced_roles: describe_misplaced_roles(certificate),
             chain_expiry: intermediates.chain([certificate]).filter_map(Expiry::new).min(),
             // Of several CAs, only the last to expire counts: an old one may expire while it is being replaced.
             ca_expiry: ca.iter().filter_map(Expiry::new).max(),
@@ -88,13 +89,26 @@ impl Health {
                            this machine and the CA";
             return Some(problem.to_owned());
         }
-        self.chain_expiry?.warning(now_s, "so new connections cannot use it")
+        let expiry = self.chain_expiry.and_then(|expiry| expiry.warning(now_s, "so new connections cannot use it"));
+        self.misplaced_roles.iter().cloned().chain(expiry).reduce(|first, second| format!("{first}; {second}"))
     }
 }
 
 fn role_defect(certificate: &CertificateDer<'_>) -> Option<String> {
+    if describe_misplaced_roles(certificate).is_some() {
+        return None;
+    }
     let refusal = rights_of(certificate).check(Role::Peer, "the certificate").err()?;
     Some(refusal.reason)
+}
+
+fn describe_misplaced_roles(certificate: &CertificateDer<'_>) -> Option<String> {
+    let misplaced = MisplacedRoles::of(certificate)?;
+    misplaced.rights_of_member()?;
+    Some(format!(
+        "the certificate {}; until then, only a node that is a member already can use it",
+        misplaced.describe()
+    ))
 }
 
 /// Verifies `chain` as both sides of a handshake do, once it has become valid.

@@ -8,19 +8,21 @@
 //! | `pem` | reads certificate and key files |
 //! | [`certificate`] | the names, roles and dates in a certificate |
 //! | `algorithms` | the names of unsupported algorithms, for error messages |
-//! | `dns_roles` | roles that are stored as DNS names |
+//! | `misplaced_roles` | roles that are misspelled, or stored as DNS names |
+//! | `access` | what the other side of a connection may do |
 //! | `der` | the fields of a certificate that webpki does not expose |
 //! | `health` | checks a node's own certificate |
 //! | `issuer`, `untrusted_peers` | open connections whose CA was removed |
 //! | `secure` | TLS handshakes, and readable messages for their errors |
 //! | `session`, `stream` | encrypted connections |
 
+pub(super) mod access;
 mod algorithms;
 pub mod certificate;
 mod der;
-mod dns_roles;
 mod health;
 pub(super) mod issuer;
+mod misplaced_roles;
 mod pem;
 pub(super) mod secure;
 pub(super) mod session;
@@ -42,16 +44,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use webpki::EndEntityCert;
 
-use crate::transport::LogLimiter;
 use crate::transport::tls::certificate::{NOT_VERSION_3, Rights};
 use crate::transport::tls::der::Fields;
 use crate::transport::tls::health::Health;
 
 /// The files are read at most once in this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How many certificates of other sides get a warning about their roles in one interval of the log limiter.
-const ROLE_WARNINGS_MAX: usize = 8;
 
 /// The certificate files, all in PEM form.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -245,8 +243,6 @@ pub struct Tls {
     /// The trusted CAs. Open connections watch them.
     roots: watch::Sender<Arc<RootCertStore>>,
     logged_warning: RefCell<Option<String>>,
-    /// A separate limiter, so that many clients with misplaced roles cannot suppress other messages.
-    role_warnings: RefCell<LogLimiter>,
 }
 
 struct LoadedFiles {
@@ -279,7 +275,6 @@ impl Tls {
             state: RefCell::new(state),
             roots: watch::Sender::new(roots),
             logged_warning: RefCell::default(),
-            role_warnings: RefCell::new(LogLimiter::new(ROLE_WARNINGS_MAX)),
         })
     }
 
@@ -304,13 +299,6 @@ impl Tls {
         let own = state.health.warning(&self.files, now_s);
         let warnings = own.iter().chain(&state.peers_warning).map(ToString::to_string);
         warnings.reduce(|first, second| format!("{first}; {second}"))
-    }
-
-    /// A warning about misplaced roles in this node's certificate, once for each version of the files. It is not part
-    /// of [`Tls::warning`], because the node works, and a rollout that waits for a healthy status must not stall.
-    fn take_role_warning(&self) -> Option<TlsError> {
-        let warning = self.state.borrow_mut().health.role_warning.take()?;
-        Some(self.files.file_error("cert", format!("the certificate {warning}")))
     }
 
     /// Returns blocking work that checks the files for changes, or `None` if they were checked recently. Pass its

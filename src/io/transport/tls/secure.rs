@@ -5,18 +5,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::messages::handshake::{Refusal, RefusalCode};
 use crate::transport::handshake::io::linger;
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::certificate::{self, NOT_VERSION_3, Rights, name_mismatch_reason};
+use crate::transport::tls::certificate::{self, NOT_VERSION_3, name_mismatch_reason};
 use crate::transport::tls::stream::MaybeTlsStream;
-use crate::transport::tls::{Configs, Tls, algorithms, dns_roles};
+use crate::transport::tls::{Configs, Tls, algorithms};
 
 /// How often the certificate files are checked while there are no new connections.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -159,9 +159,6 @@ async fn refresh_configs(peers: &Peers, tls: &Tls) -> Configs {
             ),
         }
     }
-    if let Some(warning) = tls.take_role_warning() {
-        tracing::warn!(node = peers.me, "{warning}");
-    }
     log_trouble(peers, tls);
     tls.configs()
 }
@@ -236,32 +233,4 @@ pub(in crate::transport) async fn dial_with(
 async fn close(socket: TcpStream, error: io::Error) -> TlsHandshakeError {
     linger(&mut MaybeTlsStream::Plain(socket)).await;
     error.into()
-}
-
-/// The rights of the other side. Without TLS it has all. Logs a warning if its certificate has misplaced roles.
-///
-/// # Errors
-/// This node uses TLS, and the connection does not.
-pub(in crate::transport) fn rights(peers: &Peers, stream: &MaybeTlsStream) -> Result<Rights, Refusal> {
-    match (&peers.options.tls, stream, stream.certificate()) {
-        (None, ..) => Ok(Rights::ALL),
-        (Some(_), MaybeTlsStream::Plain(_), _) => {
-            let reason =
-                format!("node {} accepts connections with TLS only: start the other side with tls=, too", peers.me);
-            Err(Refusal::new(RefusalCode::Certificate, reason))
-        }
-        (Some(tls), MaybeTlsStream::Tls(_), Some(certificate)) => {
-            log_misplaced_roles(peers, tls, stream, certificate);
-            Ok(certificate::rights_of(certificate))
-        }
-        (Some(tls), MaybeTlsStream::Tls(_), None) => Ok(tls.anonymous()),
-    }
-}
-
-fn log_misplaced_roles(peers: &Peers, tls: &Tls, stream: &MaybeTlsStream, certificate: &CertificateDer<'_>) {
-    let Some(warning) = dns_roles::warning(certificate) else { return };
-    let Ok(from) = stream.socket().peer_addr() else { return };
-    if tls.role_warnings.borrow_mut().may_log(certificate.as_ref(), Instant::now()) {
-        tracing::warn!(node = peers.me, %from, "the certificate presented by {} {warning}", from.ip().to_canonical());
-    }
 }

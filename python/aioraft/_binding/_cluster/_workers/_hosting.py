@@ -49,6 +49,7 @@ class HostedNode:
         *,
         class_guard: MachineClassGuard | None,
         has_peers: bool,
+        has_implicit_port: bool,
         is_on_own_thread: bool,
     ) -> None:
         """Create the node, without starting it.
@@ -73,7 +74,7 @@ class HostedNode:
         # Keep the answers that a removed node has left: this run may begin before a worker has read them.
         previous = EndpointFile.read(settings["data_dir"])
         self._last_answers = [] if previous is None else previous.last_answers
-        self.intent = self.node._use_in_worker(self)
+        self.intent = self.node._use_in_worker(self, has_implicit_port=has_implicit_port)
         # A member that was drained under the previous host must start drained, or it would vote again.
         self.intent.drain = lifetime.drain
         self.offer_kinds()

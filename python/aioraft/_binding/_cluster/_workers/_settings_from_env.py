@@ -55,6 +55,8 @@ class Environment:
     """The arguments of `Node`, except its state. None with AIORAFT_CONNECT, where the nodes run separately."""
     has_peers: bool
     """Whether the nodes of other machines rely on this machine's."""
+    has_implicit_port: bool
+    """Whether no setting gives the node an address. Its port then admits only its own user and root."""
     names_directory: bool
     """Whether a variable has the whole path of the data directory."""
     has_default_directory: bool
@@ -117,6 +119,7 @@ def read_environment(defaults: Defaults) -> Environment:
         _check_identity(node, variables, has_peers=has_peers)
     has_default_directory = "data_dir" not in node and not is_client_only
     default_dir = default_directory() if has_default_directory else DEFAULT_DIR
+    has_implicit_port = not (has_peers or node.get("advertise") or "listen" in node)
     if not has_peers:
         address = node.get("advertise") or node.get("listen", "127.0.0.1:0")
         node = {"id": 1, "members": {1: address}, "data_dir": default_dir} | node
@@ -140,6 +143,7 @@ def read_environment(defaults: Defaults) -> Environment:
         defaults=defaults,
         node=None if is_client_only else node,
         has_peers=has_peers,
+        has_implicit_port=has_implicit_port,
         names_directory=os.path.isabs(from_variables.get("data_dir", "")),
         has_default_directory=has_default_directory,
         is_temporary=default_dir != DEFAULT_DIR,

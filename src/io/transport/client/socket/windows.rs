@@ -6,7 +6,6 @@
 //! The name is derived from the data directory, whose lock keeps a second node away. That the pipe exists shows
 //! nothing: it lasts until the clients of the previous node have closed it.
 
-use std::ffi::{CStr, c_void};
 use std::io::{self, ErrorKind};
 use std::os::windows::ffi::OsStrExt;
 use std::os::windows::io::{AsRawHandle, FromRawHandle, HandleOrInvalid, IntoRawHandle, OwnedHandle};
@@ -16,19 +15,17 @@ use std::time::Duration;
 
 pub(super) use tokio::net::windows::named_pipe::NamedPipeServer as Stream;
 use tokio::net::windows::named_pipe::{ClientOptions, NamedPipeClient};
-use windows_sys::Win32::Foundation::{ERROR_PIPE_BUSY, LocalFree};
+use windows_sys::Win32::Foundation::ERROR_PIPE_BUSY;
 use windows_sys::Win32::Security::Authorization::{
-    ConvertSidToStringSidA, ConvertStringSecurityDescriptorToSecurityDescriptorA, GetSecurityInfo, SDDL_REVISION_1,
-    SE_KERNEL_OBJECT,
+    ConvertStringSecurityDescriptorToSecurityDescriptorA, GetSecurityInfo, SDDL_REVISION_1, SE_KERNEL_OBJECT,
 };
-use windows_sys::Win32::Security::{
-    GetTokenInformation, OWNER_SECURITY_INFORMATION, PSID, SECURITY_ATTRIBUTES, TOKEN_QUERY, TOKEN_USER, TokenUser,
-};
+use windows_sys::Win32::Security::{OWNER_SECURITY_INFORMATION, SECURITY_ATTRIBUTES};
 use windows_sys::Win32::Storage::FileSystem::{FILE_FLAG_OVERLAPPED, PIPE_ACCESS_DUPLEX};
 use windows_sys::Win32::System::Pipes::{
     CreateNamedPipeW, GetNamedPipeClientProcessId, PIPE_REJECT_REMOTE_CLIENTS, PIPE_UNLIMITED_INSTANCES,
 };
-use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken};
+
+use crate::system::windows::{LocalMemory, check, own_user, user_text};
 
 const BUFFER_BYTES: u32 = 64 << 10;
 
@@ -147,52 +144,5 @@ fn if_own<P: AsRawHandle>(pipe: P) -> io::Result<P> {
     match owner == own_user()? {
         true => Ok(pipe),
         false => Err(io::Error::new(ErrorKind::PermissionDenied, format!("the pipe belongs to another user, {owner}"))),
-    }
-}
-
-/// The id of this process's user, such as "S-1-5-21-1-2-3-1000".
-fn own_user() -> io::Result<String> {
-    // The buffer is aligned for a TOKEN_USER, and has space for the longest id (68 bytes) after it.
-    let mut token = null_mut();
-    let mut buffer = [0_u64; 16];
-    let mut bytes = 0;
-    // SAFETY: the token has no other owner. The buffer has the given size, and is read only after it was filled.
-    unsafe {
-        check(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &mut token))?;
-        let token = OwnedHandle::from_raw_handle(token);
-        let size = size_of_val(&buffer) as u32;
-        check(GetTokenInformation(token.as_raw_handle(), TokenUser, buffer.as_mut_ptr().cast(), size, &mut bytes))?;
-        user_text((*buffer.as_ptr().cast::<TOKEN_USER>()).User.Sid)
-    }
-}
-
-/// # Safety
-/// `user` is null, or points to a SID.
-unsafe fn user_text(user: PSID) -> io::Result<String> {
-    if user.is_null() {
-        return Ok("who is unknown".to_owned());
-    }
-    let mut text = LocalMemory(null_mut());
-    // SAFETY: if the call succeeds, `text` is a string that ends with a zero.
-    unsafe {
-        check(ConvertSidToStringSidA(user, (&raw mut text.0).cast()))?;
-        Ok(CStr::from_ptr(text.0.cast()).to_string_lossy().into_owned())
-    }
-}
-
-fn check(has_succeeded: i32) -> io::Result<()> {
-    match has_succeeded {
-        0 => Err(io::Error::last_os_error()),
-        _ => Ok(()),
-    }
-}
-
-/// Memory that Windows has allocated for a result, or null.
-struct LocalMemory(*mut c_void);
-
-impl Drop for LocalMemory {
-    fn drop(&mut self) {
-        // SAFETY: the memory has no other owner. Null is ignored.
-        unsafe { LocalFree(self.0) };
     }
 }
