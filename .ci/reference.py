@@ -116,7 +116,8 @@ your attention:
 
 | case | result |
 |---|---|
-| quotes around `{VARIABLE_PREFIX}HTTP_TOKEN` | A warning. They are part of the token, so clients must send them. |
+| quotes around `{VARIABLE_PREFIX}HTTP_TOKEN` | Clients may send the token with or without them. |
+| a placeholder as that token, such as `""` or `${{TOKEN}}` | An error in the log. No request matches it. |
 | quotes or whitespace around `AIORAFT_CLUSTER` | A warning. They are part of the cluster's name. |
 | a trailing comment or a `${{VARIABLE}}` in a name | A warning. It is part of the value. |
 | a trailing comment after the data directory | An error, unless a directory with that name exists. |

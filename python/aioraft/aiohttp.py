@@ -44,6 +44,7 @@ from ._web._messages import SLOW_READER_S, Request
 from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, interruptible, start_node
 from ._web._status_history import Recorder
 from ._web._tasks import BackgroundTasks, Task, check_tasks
+from ._web._token import check_token
 
 try:
     from aiohttp import web
@@ -173,14 +174,17 @@ def admin(
     | `/leader`, `/members`, `/snapshot`, `/retry` | POST, with `token` as bearer token; disabled if `token` is None |
     | `/rows` | likewise, and only with `shows_values`: keys, values, and the errors of failed jobs |
 
-    On a public port, pass `dashboard_port=9400`. The mounted application then serves only `/healthz` and `/readyz`, and
-    requests with `token`. All paths are at http://127.0.0.1:9400/ while the server runs. The workers on a machine share
-    that port. While another program is using the port, the service runs without the dashboard and logs a warning.
+    Most paths show the names of locks, groups and objects. So by default, a request without `token` gets only the
+    probes, without the reason for a failure, and the metrics that have no such name. In a browser, the dashboard asks
+    for the token.
 
-    Without `dashboard_port`, `open_to` controls who can read the names of locks, groups and objects. `"loopback"`
-    admits requests that appear to come from this machine. That includes all visitors behind a local proxy that sends no
-    X-Forwarded-For, such as nginx by default. `"anywhere"` admits every visitor. That is also the default, with one
-    warning in the log when a visitor may be external.
+    With `dashboard_port=9400`, all paths are at http://127.0.0.1:9400/ while the server runs. The mounted application
+    then serves only `/healthz` and `/readyz`, and requests with `token`. The workers on a machine share that port.
+    While another program is using the port, the service runs without the dashboard and logs a warning.
+
+    Alternatively, `open_to` opens the mounted application. `"loopback"` admits requests that appear to come from this
+    machine. That includes all visitors behind a local proxy that sends no X-Forwarded-For, such as nginx by default.
+    `"anywhere"` admits every visitor.
 
     The dashboard also reads the events of the other members. It finds a member's dashboard at the URL under the key
     `admin` in that member's metadata. Without that key, it appends its own path to the URL under the key `http`, as in
@@ -188,7 +192,18 @@ def admin(
     "https://raft.example.org", can read the responses. `node` may be a client or an `aioraft.sync` node, and need not
     be started yet. Raises `ConfigError`.
     """
-    endpoints = Admin(node, token, origins, shows_values, open_to, dashboard_port)
+    endpoints = Admin(
+        node,
+        token=check_token(token),
+        origins=origins,
+        shows_values=shows_values,
+        open_to=open_to,
+        dashboard_port=dashboard_port,
+    )
+    return _serve_admin(node, endpoints)
+
+
+def _serve_admin(node: Calls[Any] | SyncCalls, endpoints: Admin) -> web.Application:
     app = web.Application()
 
     async def answer(request: web.Request) -> web.StreamResponse:

@@ -30,6 +30,7 @@ from ._web._messages import SLOW_READER_S, Answer, Request
 from ._web._shutdown import hand_over, handle_signals_first, interruptible, start_node
 from ._web._status_history import Recorder
 from ._web._tasks import BackgroundTasks, Task, check_tasks
+from ._web._token import check_token
 
 __all__ = ["admin", "hand_over", "lifespan"]
 
@@ -114,7 +115,14 @@ def admin(
     See `aioraft.aiohttp.admin` for its paths and arguments. `dashboard_port` listens only while the `lifespan` of the
     same `node` runs.
     """
-    endpoints = Admin(node, token, origins, shows_values, open_to, dashboard_port)
+    endpoints = Admin(
+        node,
+        token=check_token(token),
+        origins=origins,
+        shows_values=shows_values,
+        open_to=open_to,
+        dashboard_port=dashboard_port,
+    )
     if endpoints.own_port is not None:
         _dashboard_ports[id(node), endpoints.own_port.port] = endpoints.own_port
 

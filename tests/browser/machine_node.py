@@ -57,7 +57,7 @@ def main() -> None:
     app = web.Application()
     aioraft.aiohttp.setup(app, node)
     app.router.add_post("/commands", propose)
-    app.add_subapp("/raft", aioraft.aiohttp.admin(node))
+    app.add_subapp("/raft", aioraft.aiohttp.admin(node, open_to="loopback"))
     url = urllib.parse.urlsplit(urls[NUMBER])
     web.run_app(app, host=url.hostname, port=url.port, print=None)
 

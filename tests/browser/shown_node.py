@@ -109,7 +109,9 @@ def main() -> None:
     app.cleanup_ctx.append(work)
     app.router.add_post("/carts/{name}", fill_cart)
     app.router.add_post("/customers", sign_up)
-    app.add_subapp("/raft", aioraft.aiohttp.admin(node, token=TOKEN, shows_values=number != 3))
+    app.add_subapp("/raft", aioraft.aiohttp.admin(node, token=TOKEN, shows_values=number != 3, open_to="loopback"))
+    app.add_subapp("/locked", aioraft.aiohttp.admin(node, token=TOKEN, shows_values=True))
+    app.add_subapp("/closed", aioraft.aiohttp.admin(node))
     url = urllib.parse.urlsplit(urls[number])
     web.run_app(app, host=url.hostname, port=url.port, print=None)
 

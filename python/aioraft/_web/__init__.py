@@ -2,7 +2,9 @@
 
 | module | job |
 |---|---|
-| `_admin` | checks whether a request is allowed, and routes it |
+| `_admin` | routes a request |
+| `_access` | decides who may read what |
+| `_token` | the bearer token |
 | `_messages` | requests and responses, independent of the framework |
 | `_cors` | decides which web pages may read the responses (CORS) |
 | `_admin_action_endpoints` | runs the POST requests that need the token |

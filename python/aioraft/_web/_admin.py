@@ -9,44 +9,36 @@ import contextlib
 import copy
 import dataclasses
 import functools
-import ipaddress
-import logging
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from .._binding._cluster._calls import Calls
 from .._binding._cluster._public_errors import public_text
 from .._binding._cluster._workers import Worker
-from .._binding._config import is_loopback
 from .._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError, safe_repr
 from .._binding._runtime._accept_sync_nodes import SyncCalls, post_to, unwrapped
 from .._binding._runtime._cross_loop_calls import on_loop
-from ._admin_action_endpoints import COMMANDS, answer_command, check_token, has_token
-from ._cors import is_allowed_origin, member_origins, origin
+from ._access import Access
+from ._admin_action_endpoints import COMMANDS, answer_command
+from ._cors import answer_preflight, is_allowed_origin, member_origins, origin
 from ._dashboard_port import DashboardPort
 from ._list_endpoints import answer_groups, answer_locks, answer_metrics
 from ._messages import Answer, Request, json_answer, text_answer
 from ._object_endpoints import answer_objects
 from ._report import report, why_not_serving
-from ._static_files import FILES, answer_file, answer_page
+from ._static_files import FILES, answer_file, answer_locked_page, answer_page
 from ._status_history import Recorder
+from ._token import Token
 from ._worker_relay import relay, serve_workers
 
-_log: Final = logging.getLogger("aioraft.web")
+PATHS: Final = ("", "healthz", "readyz", "status", "metrics", "locks", "groups", "objects", "events", *COMMANDS)
+"""All paths below the mount point, except those of the dashboard's files. No other is answered."""
 
 _RELAYED_PATHS: Final = ("", "status", "locks", "groups", "objects", "events")
 """The paths that are read from the worker that runs the node. The probes are about each process itself."""
 _RELAY_S: Final = 2.0
 _START_S: Final = 2.0
 """How long a request waits for a blocking client or worker, which it starts as any other call does."""
-
-_NOT_LOCAL: Final = "open this at 127.0.0.1 on the server's machine, for example through `ssh -L`, or send the token"
-_ONLY_PROBES: Final = (
-    "only healthz and readyz are served here: open the dashboard_port on the server's machine, or send the token"
-)
-
-_PROXY_HEADERS: Final = ("forwarded", "x-forwarded-", "x-real-ip", "via")
 
 
 class Admin:
@@ -55,30 +47,30 @@ class Admin:
     def __init__(
         self,
         node: Calls[Any] | SyncCalls,
-        token: str | None,
-        origins: Iterable[str],
+        *,
+        token: Token | None,
+        origins: Iterable[str] = (),
         shows_values: bool = False,
         open_to: str | None = None,
         dashboard_port: int | None = None,
+        has_commands: bool = True,
     ) -> None:
-        """`token` enables commands, and pages from `origins` may read the answers. Raises `ConfigError`."""
+        """See `aioraft.aiohttp.admin`. Without `has_commands`, the token only allows reading. Raises `ConfigError`."""
         if not isinstance(node, Calls | SyncCalls):
             raise ConfigError(f"node = {safe_repr(node)}: it must be an aioraft.Node, or a client")
         self._given = node
-        self._token = check_token(token)
+        self._command_token = token if has_commands else None
         if not isinstance(shows_values, bool):
             raise ConfigError(f"shows_values = {safe_repr(shows_values)}: it must be True or False")
         if shows_values and token is None:
             raise ConfigError("shows_values=True needs a token=: without one, every visitor could read the data")
-        if open_to not in (None, "loopback", "anywhere"):
-            raise ConfigError(f"open_to = {safe_repr(open_to)}: it must be 'loopback' or 'anywhere'")
+        self._shows_values = shows_values
+        self._access = Access(token, open_to, has_dashboard_port=dashboard_port is not None)
         self.own_port: DashboardPort | None = None
         if dashboard_port is not None:
-            if open_to is not None:
-                raise ConfigError("with dashboard_port=, only this machine can reach the dashboard: omit open_to=")
-            self.own_port = DashboardPort(node, dashboard_port, self._answer_on_own_port)
-            open_to = "loopback"
-        self._shows_values, self._open_to = shows_values, open_to
+            # A page of another site can reach that port too, through a host name that resolves to 127.0.0.1.
+            answer = functools.partial(self._check_access_and_answer, Access(token, "loopback"))
+            self.own_port = DashboardPort(node, dashboard_port, answer)
         self._origins = frozenset(_check_origin(one) for one in origins)
         if isinstance(worker := self._calls, Worker):
             worker._declaration.beside_node = functools.partial(serve_workers, answer=self._answer_other_worker)
@@ -93,38 +85,32 @@ class Admin:
 
     async def answer(self, request: Request) -> Answer:
         """Answer a request to the path where this is mounted. Call this in the web server's loop."""
-        if self.own_port is None:
-            return await self._check_access_and_answer(request, is_trusted=_is_local(request), refusal=_NOT_LOCAL)
-        # Nothing in a request proves that no proxy has sent it.
-        return await self._check_access_and_answer(request, is_trusted=False, refusal=_ONLY_PROBES)
+        return await self._check_access_and_answer(self._access, request)
 
-    async def _answer_on_own_port(self, request: Request) -> Answer:
-        """Answer a request to `dashboard_port`.
-
-        It is still checked: a page of another site can reach this port too, through a host name that resolves to
-        127.0.0.1.
-        """
-        return await self._check_access_and_answer(request, is_trusted=_is_local(request), refusal=_NOT_LOCAL)
-
-    async def _check_access_and_answer(self, request: Request, *, is_trusted: bool, refusal: str) -> Answer:
-        is_probe = request.path in ("healthz", "readyz")
-        is_known = is_trusted or (self._token is not None and has_token(request.headers, self._token))
-        is_barred = self._open_to == "loopback" and not is_known
-        if is_barred and not is_probe:
-            return text_answer(403, refusal)
-        if self._open_to is None and not (is_known or is_probe) and _may_be_external(request):
-            self._open_to = "anywhere"
-            _log.warning(
-                "the dashboard was reached through a proxy or from a public address, and shows every visitor the "
-                "names of locks, groups and objects: block its path there, or mount it as admin(node, "
-                'dashboard_port=9400). If it is already protected, pass open_to="anywhere"'
-            )
-        if isinstance(self._given, SyncCalls):
-            answer = await self._answer_across_loops(self._given, request)
-        else:
-            answer = await self._answer(request)
+    async def _check_access_and_answer(self, access: Access, request: Request) -> Answer:
+        if access.admits(request):
+            return await self._answer_on_any_node(request)
+        if not access.is_public(request.path):
+            return self._refuse(access, request)
+        answer = await self._answer_on_any_node(dataclasses.replace(request, is_from_stranger=True))
         # The reason for a failed probe may name addresses and groups.
-        return text_answer(503, "unavailable") if is_barred and answer.status == 503 else answer
+        return text_answer(503, "unavailable") if answer.status == 503 else answer
+
+    def _refuse(self, access: Access, request: Request) -> Answer:
+        if not access.asks_for_token:
+            return text_answer(403, access.refusal)
+        if request.method == "GET" and request.path == "":
+            return answer_locked_page(request.mount)
+        # Before another member's page may send the token here, its browser asks without it (a CORS preflight).
+        request_origin = request.headers.get("origin", "")
+        if request.method == "OPTIONS" and is_allowed_origin(self._node, request_origin, self._origins):
+            return answer_preflight(request_origin)
+        return text_answer(401, access.refusal, WWW_Authenticate="Bearer")
+
+    async def _answer_on_any_node(self, request: Request) -> Answer:
+        if isinstance(self._given, SyncCalls):
+            return await self._answer_across_loops(self._given, request)
+        return await self._answer(request)
 
     async def _answer_across_loops(self, node: SyncCalls, request: Request) -> Answer:
         """Answer for a blocking node.
@@ -149,7 +135,8 @@ class Admin:
         return dataclasses.replace(answer, body=parts)
 
     async def _answer(self, request: Request) -> Answer:
-        is_command = request.path in COMMANDS and self._token is not None and has_token(request.headers, self._token)
+        token = self._command_token
+        is_command = request.path in COMMANDS and token is not None and token.matches(request.headers)
         if is_command or request.path in _RELAYED_PATHS:
             return await self._relay(request, None if is_command else _RELAY_S) or await self._answer_here(request)
         return await self._answer_here(request)
@@ -160,7 +147,12 @@ class Admin:
         if not isinstance(worker, Worker) or worker._node is not None or worker._environment.node is None:
             return None
         path = worker._environment.node["client_socket"]
-        settings = [self._token, sorted(self._origins), self._shows_values]
+        token = self._command_token
+        settings = [
+            None if token is None or token.is_placeholder else token.text,
+            sorted(self._origins),
+            self._shows_values,
+        ]
         return await relay(path, request, settings, timeout, lambda: Recorder.of(self._given)._has_ended)
 
     async def _answer_other_worker(self, request: Request, settings: list[Any]) -> Answer:
@@ -171,9 +163,9 @@ class Admin:
         if request.path == "metrics":
             if self._node is self._calls:
                 return text_answer(503, "no node is running")
-            return await answer_metrics(self._node, "")
+            return await answer_metrics(self._node, dataclasses.replace(request, headers={}))
         with_settings = copy.copy(self)
-        with_settings._token = settings[0]
+        with_settings._command_token = None if settings[0] is None else Token(settings[0])
         with_settings._origins = frozenset(settings[1])
         with_settings._shows_values = settings[2:3] == [True]
         return await with_settings._answer_here(request)
@@ -184,9 +176,11 @@ class Admin:
                 return text_answer(405, "this path is a command: use POST", Allow="POST")
             if request.path == "rows" and not self._shows_values:
                 return text_answer(403, "viewing values is disabled: pass shows_values=True to the admin application")
-            return await answer_command(self._node, request, self._token)
+            return await answer_command(self._node, request, self._command_token)
         if request.method not in ("GET", "HEAD"):
             return text_answer(405, "this path is read-only: use GET", Allow="GET, HEAD")
+        if request.path not in PATHS and request.path not in FILES:
+            return text_answer(404, f"the paths are {', '.join(PATHS[1:])}, and the dashboard is at {request.mount}")
         try:
             answer = await self._read(request)
         except RaftError as error:  # for example, the node has not started
@@ -214,7 +208,7 @@ class Admin:
                 return json_answer(200, report(self._node))
             case "metrics":
                 of_node = await self._relay(request, _RELAY_S)
-                return await answer_metrics(self._calls, request.headers.get("accept", ""), of_node)
+                return await answer_metrics(self._calls, request, of_node)
             case "locks":
                 return await answer_locks(self._node, request.query.get("search", ""))
             case "groups":
@@ -225,13 +219,8 @@ class Admin:
             case "events":
                 headers = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
                 return Answer(200, b"" if request.method == "HEAD" else self._events(), headers)
-            case name if name in FILES:
+            case name:
                 return answer_file(name)
-            case _:
-                known = ", ".join(
-                    ["healthz", "readyz", "status", "metrics", "locks", "groups", "objects", "events", *COMMANDS]
-                )
-                return text_answer(404, f"the paths are {known}, and the dashboard is at {request.mount}")
 
     def _events(self) -> AsyncIterator[bytes]:
         """Return the stream of `/events`.
@@ -268,24 +257,3 @@ def _check_origin(url: str) -> str:
     if found is None:
         raise ConfigError(f"origins has {safe_repr(url)}: an origin is 'https://host' or 'https://host:port'")
     return found
-
-
-def _is_local(request: Request) -> bool:
-    """Whether the request was made on this machine.
-
-    Another host name reveals a proxy, or a foreign page (DNS rebinding).
-    """
-    host = re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]")
-    return is_loopback(request.peer) and (host == "localhost" or is_loopback(host)) and not _is_forwarded(request)
-
-
-def _may_be_external(request: Request) -> bool:
-    """Whether the request came through a proxy, or from a public address."""
-    try:
-        return _is_forwarded(request) or ipaddress.ip_address(request.peer).is_global
-    except ValueError:
-        return False
-
-
-def _is_forwarded(request: Request) -> bool:
-    return any(name.startswith(_PROXY_HEADERS) for name in request.headers)

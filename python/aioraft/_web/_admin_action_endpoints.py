@@ -1,13 +1,10 @@
 """*Commands* are the requests that change the leader or the members, take a snapshot, retry a job, or read values.
-They need the secret `token` of `Admin`. It is sent in a header that no browser adds by itself, and is not accepted in a
-cookie. So a page of another site, open in the same browser, cannot send commands.
+They need the `Token` of `Admin`.
 """
 
 from __future__ import annotations
 
-import hmac
 import json
-import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, cast
 
@@ -15,34 +12,17 @@ from .._binding._cluster._calls import Calls
 from .._binding._cluster._changes import AddLearner, Change, Demote, Promote, Remove, UpdateMember
 from .._binding._cluster._node import Node
 from .._binding._errors import ConfigError, MembershipError, RaftError, SnapshotError, TransferError, safe_repr
-from .._binding._usage_warnings import warn_of_usage
 from ._messages import BODY_MAX, IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
 from ._object_endpoints import read_rows, retry_job
+from ._token import Token
 
 
-def check_token(token: str | None) -> str | None:
-    """Return the token, or raise `ConfigError` if it is easily guessed."""
-    if token is not None:
-        token = strip_token("token", token)
-    if token is not None and len(token) < 16:
-        raise ConfigError(
-            f"the token has {len(token)} characters: it must have 16 or more, for example from secrets.token_urlsafe()"
-        )
-    return token
-
-
-def has_token(headers: Mapping[str, str], token: str) -> bool:
-    """Whether a request has the token. The comparison takes constant time."""
-    kind, _, given = headers.get("authorization", "").partition(" ")
-    return kind.lower() == "bearer" and hmac.compare_digest(_encoded(given.strip()), _encoded(token))
-
-
-async def answer_command(node: Calls[Any], request: Request, token: str | None) -> Answer:
+async def answer_command(node: Calls[Any], request: Request, token: Token | None) -> Answer:
     """Carry out the command `request.path`, one of `COMMANDS`, if the request has the token."""
     if token is None:
         return text_answer(403, "commands are disabled: pass token= to the admin application to enable them")
-    if not has_token(request.headers, token):
-        return text_answer(401, "send the token in the header 'Authorization: Bearer TOKEN'", WWW_Authenticate="Bearer")
+    if not token.matches(request.headers):
+        return text_answer(401, token.refusal, WWW_Authenticate="Bearer")
     if not isinstance(node, Node):
         return text_answer(409, IS_CLIENT_MESSAGE)
     try:
@@ -127,32 +107,3 @@ def _allow_only(arguments: dict[str, Any], *names: str) -> dict[str, Any]:
 def _failed_command(status: int, error: BaseException) -> Answer:
     outcome = error.outcome if isinstance(error, RaftError) else None
     return json_answer(status, {"error": str(error), "outcome": None if outcome is None else outcome.value})
-
-
-def _encoded(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")
-
-
-def strip_token(what: str, token: str) -> str:
-    """Return `token` without white space around it, and warn if there was any: files and secrets often end with a
-    newline. Also warn of a variable's name in its place, and of quotes around it.
-
-    The quotes stay, because existing clients may send them.
-    """
-    if re.fullmatch(r"\$(\{.+\}|\(.+\)|[A-Z_][A-Z0-9_]*)", token.strip().strip("'\"")):
-        warn_of_usage(
-            f"{what} looks like an unexpanded shell variable, so it can be guessed: give the secret itself",
-            UserWarning,
-        )
-    elif re.fullmatch(r"""(['"]).*\1""", token.strip()):
-        warn_of_usage(
-            f"{what} is enclosed in quotes, which are treated as part of it, so clients must send them too: remove "
-            "them here and in the clients, unless they are intended",
-            UserWarning,
-        )
-    if token.strip() != token:
-        warn_of_usage(
-            f"{what} begins or ends with whitespace, which no client can send: the whitespace is ignored",
-            UserWarning,
-        )
-    return token.strip()

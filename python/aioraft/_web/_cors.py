@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from .._binding._cluster._calls import Calls
 from .._binding._errors import RaftError
+from ._messages import Answer
 
 _ORIGIN: Final = re.compile(r"https?://[a-z0-9._-]+(:\d+)?|https?://\[[0-9a-f:.]+\](:\d+)?")
 _IPV6: Final = re.compile(r"^\[(.*)\]")
@@ -51,6 +52,17 @@ def is_allowed_origin(node: Calls[Any], request_origin: str, extra_origins: froz
     return any(
         request_origin.replace("//localhost", local, 1) in known for local in ("//localhost", "//127.0.0.1", "//[::1]")
     )
+
+
+def answer_preflight(allowed_origin: str) -> Answer:
+    """Allow the pages of an origin to send the token."""
+    headers = {
+        "Access-Control-Allow-Origin": allowed_origin,
+        "Access-Control-Allow-Headers": "Authorization",
+        "Access-Control-Max-Age": "600",
+        "Vary": "Origin",
+    }
+    return Answer(200, b"", headers)
 
 
 def _metadata(node: Calls[Any]) -> dict[int, dict[str, str]]:

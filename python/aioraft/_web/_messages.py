@@ -32,6 +32,8 @@ class Request:
     """The parameters after the "?"."""
     peer: str = ""
     """The IP address that the request came from, if it has one."""
+    is_from_stranger: bool = False
+    """Whether the answer must omit the application's names. `Admin` sets this."""
 
     async def read_body(self) -> bytes:
         """Return enough of a command's body to carry it out, or to refuse it as too long."""

@@ -12,6 +12,7 @@ from ._messages import Answer
 
 _ICONS: Final = ("icon.svg", "icon-bad.svg", "icon-late.svg", "icon-well.svg")
 _SCRIPTS: Final = (
+    "access",
     "choices",
     "contents",
     "dashboard",
@@ -44,9 +45,21 @@ _POLICY: Final = (
 
 def answer_page(mount: str, nodes: Iterable[str]) -> Answer:
     """Return the dashboard. It contains the path of this application, which is the same on the other nodes."""
-    page = _read("dashboard.html").replace(b"{{ mount }}", html.escape(mount).encode())
-    policy = " ".join([_POLICY, *sorted({_as_source(node) for node in nodes})])
-    return Answer(200, page, _headers("text/html; charset=utf-8") | {"Content-Security-Policy": policy})
+    return _page(200, mount, "open", sorted({_as_source(node) for node in nodes}))
+
+
+def answer_locked_page(mount: str) -> Answer:
+    """Return the dashboard for a stranger, which first asks for the token. Its policy must not name the members."""
+    answer = _page(401, mount, "locked", ["http:", "https:"])
+    answer.headers["WWW-Authenticate"] = "Bearer"
+    return answer
+
+
+def _page(status: int, mount: str, access: str, sources: list[str]) -> Answer:
+    page = _read("dashboard.html").replace(b"{{ access }}", access.encode())
+    page = page.replace(b"{{ mount }}", html.escape(mount).encode())
+    policy = " ".join([_POLICY, *sources])
+    return Answer(status, page, _headers("text/html; charset=utf-8") | {"Content-Security-Policy": policy})
 
 
 def _as_source(url: str) -> str:

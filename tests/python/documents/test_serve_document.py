@@ -86,7 +86,7 @@ def test_environment_variables_alone_configure_a_node() -> None:
     assert lists_members_or_seeds(environment)
     settings = read_settings("", environment=environment)
     assert settings.node["members"][settings.node["id"]] == "node-1:7400"
-    assert (settings.http.token, settings.objects) == ("a long secret", {"hits": "Counter"})
+    assert (settings.http.token, settings.objects) == ("<a long secret>", {"hits": "Counter"})
 
 
 @pytest.mark.slow

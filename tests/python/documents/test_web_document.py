@@ -36,7 +36,9 @@ async def test_the_commands() -> None:
             aioraft.Node(id=number, members=dict(members), data_dir=None, state_machine=Kept(), config=TEST_CONFIG)
             for number, _ in members
         ]
-        url, *_ = [await stack.enter_async_context(served_by_aiohttp(node, token=TOKEN)) for node in nodes]
+        url, *_ = [
+            await stack.enter_async_context(served_by_aiohttp(node, token=TOKEN, open_to="loopback")) for node in nodes
+        ]
         await nodes[0].ready()
         for command in commands("docs/reference/web.md#the-admin-application"):
             here = command.replace("http://127.0.0.1:9400/", url).replace("127.0.0.1:7404", fourth)

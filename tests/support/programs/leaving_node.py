@@ -27,7 +27,7 @@ def run_aiohttp(node: aioraft.Node[int], loop: asyncio.AbstractEventLoop) -> Non
 
     app = web.Application()
     aioraft.aiohttp.setup(app, node, linger=LINGER_S)
-    app.add_subapp("/raft", aioraft.aiohttp.admin(node))
+    app.add_subapp("/raft", aioraft.aiohttp.admin(node, open_to="anywhere"))
     web.run_app(app, sock=bound(), loop=loop, print=None)
 
 
@@ -38,7 +38,7 @@ def run_uvicorn(node: aioraft.Node[int], loop: asyncio.AbstractEventLoop) -> Non
     import aioraft.asgi
 
     app = Starlette(lifespan=aioraft.asgi.lifespan(node, linger=LINGER_S))
-    app.mount("/raft", aioraft.asgi.admin(node))
+    app.mount("/raft", aioraft.asgi.admin(node, open_to="anywhere"))
     server = uvicorn.Server(uvicorn.Config(app, log_level="warning"))
     loop.run_until_complete(server.serve([bound()]))
 

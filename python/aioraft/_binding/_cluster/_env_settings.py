@@ -110,7 +110,7 @@ def _describe_unprocessed(variable: str, text: str, *, is_secret: bool) -> str |
     """Describe the comment or the substitution in a value; None if it has neither."""
     if _COMMENT.search(text):
         return f"{variable} has a comment, which is treated as part of its value: put it on its own line"
-    # A random secret may contain a "$". `strip_token` warns of one that is nothing but a variable.
+    # A random secret may contain a "$". `Token` recognizes one that is a placeholder.
     if not is_secret and (found := SUBSTITUTION.search(text)):
         return (
             f"{variable} has {found[0]}, which was not expanded by a shell, so it is used literally: write the plain "

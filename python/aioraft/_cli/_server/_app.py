@@ -10,9 +10,10 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 import aioraft
-import aioraft.aiohttp
 from aioraft._binding._config import is_loopback
-from aioraft._web._admin_action_endpoints import has_token
+from aioraft._web._admin import Admin
+from aioraft._web._token import Token
+from aioraft.aiohttp import _serve_admin
 from aioraft.objects import Dict, Replicated
 
 from ._key_value_routes import key_routes
@@ -33,44 +34,52 @@ _COPIED_HEADERS: Final = ("Allow", "Retry-After", "WWW-Authenticate")
 
 
 def make_app(
-    node: aioraft.Node[Any], objects: Mapping[str, Replicated], token: str | None, *, is_local: bool
+    node: aioraft.Node[Any], objects: Mapping[str, Replicated], secret: str | None, *, is_local: bool
 ) -> web.Application:
-    """Build the web application. If there is a `token`, requests for keys and objects must contain it.
+    """Build the web application. If there is a `secret`, requests must contain it as their token.
 
     `is_local`: only this machine can connect.
     """
-    guards = [_refuse_other_names] if is_local and token is None else []
-    guards.append(_refuse_other_pages if token is None else _require_token(token))
+    if secret is None:
+        guards = [_refuse_other_names, _refuse_other_pages] if is_local else [_refuse_other_pages]
+        admin = _serve_admin(node, Admin(node, token=None, open_to="anywhere"))  # as open as the keys
+    else:
+        token = Token(secret)
+        token.log_if_placeholder("http.token")
+        # Every client of the keys has this token, so it must not change the members.
+        admin = _serve_admin(node, Admin(node, token=token, has_commands=False))
+        guards = [_require_token(token, admin)]
     app = web.Application(middlewares=[_error_middleware, *guards], client_max_size=node.config.max_entry_bytes)
     app[_OBJECTS] = objects
     app.add_routes(key_routes(cast("Dict[str]", objects[KEYS])))
     app.add_routes(object_routes(objects))
     app.add_routes(transaction_routes(node, objects))
-    description = describe(objects, ADMIN_PATH, has_token=token is not None)
+    description = describe(objects, ADMIN_PATH, has_token=secret is not None)
 
     async def show_description(_: web.Request) -> web.Response:
         return web.json_response(description)
 
-    async def redirect_to_dashboard(_: web.Request) -> web.Response:
-        raise web.HTTPFound(ADMIN_PATH)
-
     app.router.add_get("/openapi.json", show_description)
-    app.router.add_get("/", redirect_to_dashboard)
-    app.add_subapp(ADMIN_PATH, aioraft.aiohttp.admin(node))
+    app.router.add_get("/", _redirect_to_dashboard)
+    app.add_subapp(ADMIN_PATH, admin)
     return app
 
 
-def _require_token(token: str) -> Any:
-    """Return a middleware that refuses requests for keys and objects without the token."""
+async def _redirect_to_dashboard(_: web.Request) -> web.Response:
+    raise web.HTTPFound(ADMIN_PATH)
+
+
+def _require_token(token: Token, admin: web.Application) -> Any:
+    """Return a middleware that refuses requests without the token, except those for `admin`, which has its own rules.
+
+    That includes unknown paths and the API's description, whose answers name the objects.
+    """
 
     @web.middleware
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
-        is_guarded = request.path.strip("/").partition("/")[0] in ("keys", "objects", "transaction")
-        if is_guarded and not has_token(request.headers, token):
-            raise web.HTTPUnauthorized(
-                text="authentication is required: send the header 'Authorization: Bearer TOKEN'",
-                headers={"WWW-Authenticate": "Bearer"},
-            )
+        is_exempt = admin in request.match_info.apps or request.match_info.handler is _redirect_to_dashboard
+        if not is_exempt and not token.matches(request.headers):
+            raise web.HTTPUnauthorized(text=token.refusal, headers={"WWW-Authenticate": "Bearer"})
         return await handler(request)
 
     return check

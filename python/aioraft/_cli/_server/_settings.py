@@ -61,7 +61,7 @@ class Http:
     url: str | None = None
     """This node's URL for browsers. The dashboard reads from every node that has one."""
     token: str | None = dataclasses.field(default=None, repr=False)
-    """The bearer token that requests for keys and objects need. Without one, every request is accepted."""
+    """The bearer token for keys, objects and the dashboard. Without one, every request is accepted."""
     insecure: bool = False
     """Accepts other machines without a token, for example behind a proxy."""
 
@@ -136,7 +136,7 @@ def read_settings(
     return ServeSettings(
         node=arguments,
         config=config,
-        http=_make_http(filled["http"]),
+        http=Http(**filled["http"]),
         log=Logging(**filled["log"]),
         objects=_check_objects(filled["objects"]),
     )
@@ -204,14 +204,6 @@ def _parse(text: str) -> dict[str, dict[str, Any]]:
 def _suggestion(word: str, known: Iterable[str]) -> str:
     near = difflib.get_close_matches(word, known, 1)
     return f"did you mean {near[0]}?" if near else f"there are {', '.join(known)}"
-
-
-def _make_http(http: dict[str, Any]) -> Http:
-    if isinstance(http.get("token"), str):
-        from aioraft._web._admin_action_endpoints import strip_token  # `aioraft --help` does not need it
-
-        http["token"] = strip_token("http.token", http["token"])
-    return Http(**http)
 
 
 def _check_objects(objects: dict[str, Any]) -> dict[str, str]:

@@ -1,6 +1,7 @@
 // The application's objects, queues, timers and builds. The page asks one node, or all if that one lacks some groups, or
 // during a deployment: each node knows only its own waiting commands.
 
+import { request } from "./access.js";
 import { bytes, count, duration, moment } from "./format.js";
 import { Rows } from "./rows.js";
 import { fill, text } from "./tables.js";
@@ -36,11 +37,11 @@ export class Contents {
 
   async refresh() {
     if (!this.cluster) return;
-    const request = ++this.requests;
+    const number = ++this.requests;
     const query = new URLSearchParams({ search: this.search.value.trim() });
     const ask = async (urls) => {
       const signal = AbortSignal.timeout(REFRESH_MS);
-      const answers = await Promise.allSettled(urls.map(async (url) => (await fetch(`${url}objects?${query}`, { signal })).json()));
+      const answers = await Promise.allSettled(urls.map(async (url) => (await request(`${url}objects?${query}`, { signal })).json()));
       return answers.map(({ value }) => value).filter((value) => value?.objects); // a former release has no such list
     };
     const urls = this.nodeUrls();
@@ -50,8 +51,8 @@ export class Contents {
     const mayWait = () => answers[0].builds.length % members.length || deployment(answers).length;
     if (lacksSome || mayWait()) answers.push(...await ask(urls.slice(1)));
     document.body.classList.remove("awaits-contents");
-    if (request < this.answered || !answers.length) return; // the last answer stays
-    Object.assign(this, { answers, answered: request });
+    if (number < this.answered || !answers.length) return; // the last answer stays
+    Object.assign(this, { answers, answered: number });
     this.fill();
   }
 

@@ -1,5 +1,6 @@
 // The page: receives the states of the nodes, and shows them a few times a second at most.
 
+import { signIn } from "./access.js";
 import { choose } from "./choices.js";
 import { Contents } from "./contents.js";
 import { bytes, clock, count, duration, latency, moment, perSecond } from "./format.js";
@@ -147,6 +148,9 @@ function showLocks({ locks: listed, clients, names }) {
   text(byId("clients-total"), clients.sessions == null ? "" : `${count(clients.sessions)} known to the cluster`);
 }
 
+choose(byId("theme"), (value) => { document.documentElement.dataset.theme = value; });
+if (document.documentElement.dataset.access === "locked") await signIn(byId("sign-in"));
+
 let isRenderScheduled = false;
 const streams = new Streams(document.documentElement.dataset.mount, () => {
   if (isRenderScheduled) return;
@@ -157,6 +161,5 @@ const streams = new Streams(document.documentElement.dataset.mount, () => {
 const search = new Locks(byId("search"), () => streams.page, () => show());
 const groups = new Groups(byId("groups"), () => streams.pages);
 const contents = new Contents(() => streams.pages);
-choose(byId("theme"), (value) => { document.documentElement.dataset.theme = value; });
 choose(byId("span"), (value) => { span_s = Number(value); show(); });
 setInterval(show, 1000); // durations grow even while no node sends anything

@@ -1,6 +1,7 @@
 // The groups of the cluster. There may be thousands, so the page requests only the first hundred. It asks one node, or
 // all nodes if some groups have no replica on that node, or have failed.
 
+import { request } from "./access.js";
 import { choose } from "./choices.js";
 import { bytes, count } from "./format.js";
 import { fill, text } from "./tables.js";
@@ -38,7 +39,7 @@ export class Groups {
     this.abortController?.abort();
     const { signal } = (this.abortController = new AbortController());
     const urls = this.asksAll ? this.nodeUrls() : this.nodeUrls().slice(0, 1);
-    const requests = urls.map(async (url) => (await fetch(`${url}groups?${query}`, { signal })).json());
+    const requests = urls.map(async (url) => (await request(`${url}groups?${query}`, { signal })).json());
     const answers = (await Promise.allSettled(requests)).map(({ value }) => value).filter((value) => value?.groups);
     if (signal.aborted || !answers.length) return; // the last answer stays
     const groups = mergeAnswers(answers, SORT_FIELDS[this.order]);

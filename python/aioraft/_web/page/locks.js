@@ -1,6 +1,8 @@
 // The dashboard's list of held locks. The nodes' event streams always contain the first hundred. If there are more, or
 // the user searches, the page requests the list from one of the nodes.
 
+import { request } from "./access.js";
+
 const LISTED_MAX = 100;
 const REFRESH_MS = 3000;
 
@@ -33,7 +35,7 @@ export class Locks {
     this.abortController = new AbortController();
     try {
       const url = `${this.nodeUrl()}locks?search=${encodeURIComponent(text)}`;
-      const answer = await fetch(url, { signal: this.abortController.signal });
+      const answer = await request(url, { signal: this.abortController.signal });
       this.answer = answer.ok ? { ...await answer.json(), text } : null;
     } catch (error) {
       if (error.name === "AbortError") return;

@@ -1,6 +1,7 @@
-// The dialog with the keys and values of an object, or the failed jobs of a queue. The token stays in this page's memory,
-// and goes only to the server that the page came from.
+// The dialog with the keys and values of an object, or the failed jobs of a queue. A token that is entered here stays in
+// this page's memory, and goes only to the server that the page came from.
 
+import { bearer, pageToken } from "./access.js";
 import { bytes, moment } from "./format.js";
 import { text } from "./tables.js";
 
@@ -9,7 +10,7 @@ const LINE_MAX = 80;
 export class Rows {
   // `onChange` is called after a job was retried.
   constructor(dialog, onChange) {
-    Object.assign(this, { dialog, onChange, token: "", starts: [""], next: null, requests: 0 });
+    Object.assign(this, { dialog, onChange, token: pageToken(), starts: [""], next: null, requests: 0 });
     const on = (selector, event, handle) => this.find(selector).addEventListener(event, handle);
     on(".close", "click", () => dialog.close());
     on("form", "submit", (event) => {
@@ -43,10 +44,9 @@ export class Rows {
   // Returns the answer; or shows what went wrong, and returns null.
   async post(path, fields) {
     const body = JSON.stringify({ object: this.object.name, group: this.object.group, ...fields });
-    const token = String.fromCharCode(...new TextEncoder().encode(this.token)); // a header consists of bytes
     let trouble;
     try {
-      const answer = await fetch(path, { method: "POST", headers: { Authorization: `Bearer ${token}` }, body });
+      const answer = await fetch(path, { method: "POST", headers: bearer(this.token), body });
       const content = await answer.text();
       if (answer.status === 401) this.token = "";
       this.find("form").hidden = this.token !== "";

@@ -1,5 +1,7 @@
 // Receives the state of every node, so that the page continues when the node that served it is gone.
 
+import { openEvents, request } from "./access.js";
+
 const RETRY_MS = 1000;
 const SILENCE_MS = 3500; // a node sends its state every second
 const POLL_MS = 10000;
@@ -82,7 +84,7 @@ export class Streams {
   }
 
   listen(stream) {
-    const source = new EventSource(`${stream.url}events`);
+    const source = openEvents(`${stream.url}events`);
     stream.receivedAt = Date.now();
     stream.offsets_s = [];
     const silenceTimer = setInterval(() => {
@@ -105,7 +107,7 @@ export class Streams {
       abortController.abort();
     };
     try {
-      const response = await fetch(`${stream.url}status`, { signal: abortController.signal, cache: "no-store" });
+      const response = await request(`${stream.url}status`, { signal: abortController.signal, cache: "no-store" });
       const node = await response.json();
       if (isCancelled) return;
       const before = this.received.get(node.id)?.state;

@@ -182,7 +182,7 @@ async def test_tasks_run_within_their_node_and_an_ended_one_shows(
 
     with pytest.raises(aioraft.ConfigError, match="lambda"):
         aioraft.aiohttp.setup(app, node, tasks=[lasting()])
-    app.add_subapp("/raft", aioraft.aiohttp.admin(node))
+    app.add_subapp("/raft", aioraft.aiohttp.admin(node, open_to="anywhere"))
     aioraft.aiohttp.setup(app, node, tasks=[lasting, fragile])
     async with TestClient(TestServer(app)) as http:
         await jobs.get()

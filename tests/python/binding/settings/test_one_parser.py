@@ -20,7 +20,7 @@ from aioraft._binding._cluster._env_names import SECTIONS, check_names, misspell
 from aioraft._binding._cluster._workers._settings_from_env import read_environment
 from aioraft._cli import _local_discovery
 from aioraft._cli._server._settings import read_settings, with_toml_names
-from aioraft._web._admin_action_endpoints import check_token
+from aioraft._web._token import Token
 
 pytestmark = pytest.mark.unit
 
@@ -197,15 +197,11 @@ def test_a_command_keeps_the_clusters_name_as_typed_and_warns(use, capsys, argum
 
 
 @pytest.mark.parametrize("spelling", ['"{}"', "'{}'", '"{}"\r'])
-def test_quotes_stay_in_a_token_with_a_warning_that_does_not_show_it(use, spelling):
+def test_a_token_in_quotes_is_accepted_with_and_without_them(use, spelling):
     typed = spelling.format(SECRET)
     use(BY_ID | {"SERVE_HTTP_TOKEN": typed})
-    for read_token in (lambda: serve_settings().http.token, lambda: check_token(typed)):
-        with warnings.catch_warnings(record=True, action="always") as caught:
-            assert read_token() == typed.strip()
-        messages = " ".join(str(warning.message) for warning in caught)
-        assert "quotes" in messages
-        assert SECRET not in messages
+    token = Token(serve_settings().http.token)
+    assert all(token.matches({"authorization": f"Bearer {sent}"}) for sent in (typed, SECRET))
 
 
 @pytest.mark.parametrize(

@@ -227,7 +227,7 @@ def test_two_tests_start_the_same_application(kind: str) -> None:
     )
     rooms, lock = node.groups("rooms", Counter), node.lock("one")
     app = fastapi.FastAPI(lifespan=aioraft.asgi.lifespan(node))
-    app.mount("/raft", aioraft.asgi.admin(node))
+    app.mount("/raft", aioraft.asgi.admin(node, open_to="anywhere"))
 
     @app.post("/")
     async def hit(key: str) -> list[int]:

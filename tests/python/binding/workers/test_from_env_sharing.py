@@ -154,7 +154,10 @@ async def test_a_failed_node_comes_back_and_healthz_says_so():
             return "applied"
 
     worker = from_env(state_machine=Fragile)
-    async with worker, test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker))) as http:
+    async with (
+        worker,
+        test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker, open_to="anywhere"))) as http,
+    ):
         os.mkdir("broken")
         call = asyncio.ensure_future(worker.propose(b"1", timeout=None))
         with pytest.raises(aioraft.FatalError):

@@ -118,7 +118,7 @@ async def test_a_library_that_brings_code_later_moves_the_node():
 @pytest.mark.slow
 async def test_the_admin_application_reaches_the_node_on_its_thread():
     worker, token = from_env(objects={"hits": Counter()}), "a long and secret token"
-    admin = aioraft.aiohttp.admin(worker, token=token)
+    admin = aioraft.aiohttp.admin(worker, token=token, open_to="loopback")
     async with worker, test_utils.TestClient(test_utils.TestServer(admin)) as http, worker.lock("export"):
         await worker.groups("shops", Counter).open("north")
         for path, word in ("locks", "export"), ("groups", "north"), ("objects", "hits"), ("metrics", '"hits"'):
@@ -161,7 +161,10 @@ async def test_a_members_worker_boots_although_its_node_cannot_start_just_now(tr
         whole, make_file = key.read_bytes(), tempfile.TemporaryFile
         key.write_bytes(whole[:50]) if trouble == "TLS" else monkeypatch.setattr(tempfile, "TemporaryFile", no_room)
         monkeypatch.setattr(_worker, "_START_S", 1)
-        async with worker, test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker))) as http:
+        async with (
+            worker,
+            test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker, open_to="anywhere"))) as http,
+        ):
             await until(worker._why_down, "the first attempt")
             answer = await http.get("/healthz")
             assert (answer.status, trouble in await answer.text()) == (503, True)

@@ -81,7 +81,10 @@ def test_the_timeouts_of_every_worker_name_the_exception():
 @pytest.mark.asyncio
 async def test_a_probe_shows_the_class_of_the_exception_but_not_its_text(tmp_path):
     worker = aioraft.Node.from_env(state_machine=Importer, data_dir=tmp_path)
-    async with worker, test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker))) as http:
+    async with (
+        worker,
+        test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker, open_to="anywhere"))) as http,
+    ):
         await message_of(worker.propose(b"import", timeout=0.2))
         text = ""
         async with asyncio.timeout(30):
@@ -95,7 +98,10 @@ async def test_a_probe_shows_the_class_of_the_exception_but_not_its_text(tmp_pat
 @pytest.mark.asyncio
 async def test_the_list_of_locks_does_not_show_the_exception(tmp_path):
     worker = aioraft.Node.from_env(state_machine=Importer, data_dir=tmp_path, config=aioraft.Config(read_timeout=0.2))
-    async with worker, test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker))) as http:
+    async with (
+        worker,
+        test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker, open_to="anywhere"))) as http,
+    ):
         await message_of(worker.propose(b"import", timeout=0.2))
         text = ""
         async with asyncio.timeout(30):

@@ -149,7 +149,7 @@ async def test_a_worker_shows_the_machine_of_its_node(tmp_path: pathlib.Path, mo
         servers = []
         for _ in ("the worker that runs the node", "another worker"):
             worker = aioraft.Node.from_env(state_machine=Database)
-            server = test_utils.TestServer(aioraft.aiohttp.admin(worker))
+            server = test_utils.TestServer(aioraft.aiohttp.admin(worker, open_to="anywhere"))
             await stack.enter_async_context(worker)
             servers.append(await stack.enter_async_context(test_utils.TestClient(server)))
         with pytest.raises(aioraft.ApplyError):

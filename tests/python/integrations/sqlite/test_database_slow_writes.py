@@ -82,7 +82,9 @@ async def test_a_node_keeps_answering_during_an_endless_write_and_closing_interr
 
         assert [await total(db, stale=True), await total(client_db, stale=True)] == [400, 400]
         assert (node.state_machine.durable_applied(), node.state_machine.comparable_state()) == before
-        async with test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(node))) as http:
+        async with test_utils.TestClient(
+            test_utils.TestServer(aioraft.aiohttp.admin(node, open_to="anywhere"))
+        ) as http:
             for path in "/healthz", "/status", "/locks", "/groups", "/objects", "/metrics":
                 assert (await asyncio.wait_for(http.get(path), DEADLINE_S)).status == 200, path
         with pytest.raises(aioraft.ReadTimeoutError):

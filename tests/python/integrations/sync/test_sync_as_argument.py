@@ -74,7 +74,7 @@ def test_a_lifespan_runs_the_node_its_tasks_and_its_dashboard_twice(way, request
 
     tasks = [lambda: jobs.consume(done.put), awaited, lambda: awaited()]
     app = fastapi.FastAPI(lifespan=aioraft.asgi.lifespan(node, tasks=tasks))
-    app.mount("/raft", aioraft.asgi.admin(node, token=TOKEN))
+    app.mount("/raft", aioraft.asgi.admin(node, token=TOKEN, open_to="anywhere"))
     for run in (1, 2):
         with TestClient(app) as client:
             assert hits.add() == run
@@ -101,7 +101,7 @@ async def test_aiohttp_serves_a_node_that_has_started_before_and_hands_over(node
     node.ready()
     app = web.Application()
     app.router.add_get("/", reads)
-    app.add_subapp("/raft", aioraft.aiohttp.admin(node))
+    app.add_subapp("/raft", aioraft.aiohttp.admin(node, open_to="anywhere"))
     key = aioraft.aiohttp.setup(app, node)
     async with asyncio.timeout(DEADLINE_S), client_of(app) as client:
         first, second = [await (await client.get("/")).json() for _ in range(2)]
@@ -118,7 +118,7 @@ async def test_aiohttp_serves_a_node_that_has_started_before_and_hands_over(node
 @pytest.mark.asyncio
 async def test_a_blocking_task_that_raises_is_reported(node, caplog):
     app = web.Application()
-    app.add_subapp("/raft", aioraft.aiohttp.admin(node))
+    app.add_subapp("/raft", aioraft.aiohttp.admin(node, open_to="anywhere"))
     aioraft.aiohttp.setup(app, node, tasks=[lambda: node.ready() or 1 / 0])
     async with client_of(app) as client:
         await until(lambda: "ZeroDivisionError" in caplog.text, "the task's end is logged")
@@ -127,7 +127,7 @@ async def test_a_blocking_task_that_raises_is_reported(node, caplog):
 
 @pytest.mark.asyncio
 async def test_a_request_starts_the_node_and_its_end_ends_the_events(node):
-    async with asyncio.timeout(DEADLINE_S), client_of(aioraft.aiohttp.admin(node)) as client:
+    async with asyncio.timeout(DEADLINE_S), client_of(aioraft.aiohttp.admin(node, open_to="anywhere")) as client:
         events = await client.get("/events")
         while b'"role":"leader"' not in await events.content.readuntil(b"\n\n"):
             assert not events.content.at_eof()
@@ -139,9 +139,9 @@ async def test_a_request_starts_the_node_and_its_end_ends_the_events(node):
 @pytest.mark.asyncio
 async def test_another_worker_shows_a_node_that_ran_before_it_had_a_dashboard(node, tmp_path):
     node.ready()
-    aioraft.asgi.admin(node)
+    aioraft.asgi.admin(node, open_to="anywhere")
     with aioraft.sync.Node.from_env(data_dir=tmp_path) as other:
-        client = TestClient(aioraft.asgi.admin(other))
+        client = TestClient(aioraft.asgi.admin(other, open_to="anywhere"))
         await until(lambda: client.get("/status").json()["role"] == "leader", "the node's worker answers")
 
 

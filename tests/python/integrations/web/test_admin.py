@@ -9,6 +9,7 @@ import sys
 import time
 import types
 from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import pytest
@@ -36,6 +37,10 @@ TOKEN = "a token of the test-geschützt"
 DEADLINE = ClientTimeout(total=DEADLINE_S)
 
 
+def opened(server: str, node: aioraft.Calls[Any], **settings: Any) -> AbstractAsyncContextManager[str]:
+    return SERVERS[server](node, open_to="anywhere", **settings)
+
+
 async def read_events(response: ClientResponse) -> AsyncIterator[dict[str, Any]]:
     async for line in response.content:
         if line.startswith(b"data: "):
@@ -45,7 +50,7 @@ async def read_events(response: ClientResponse) -> AsyncIterator[dict[str, Any]]
 @on_every_loop
 async def test_health_readiness_and_status_are_served(server: str) -> None:
     node = alone()
-    async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, node) as url, ClientSession(timeout=DEADLINE) as session:
         await node.ready()
         for path, text in (("healthz", "alive\n"), ("readyz", "ready\n")):
             async with session.get(url + path) as response:
@@ -74,7 +79,7 @@ async def test_health_readiness_and_status_are_served(server: str) -> None:
 @pytest.mark.asyncio
 async def test_a_node_that_has_stopped_for_good_is_not_alive(server: str) -> None:
     node = aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None, state_machine=Stopping(), config=TEST_CONFIG)
-    async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, node) as url, ClientSession(timeout=DEADLINE) as session:
         with pytest.raises(aioraft.FatalError):
             await node.propose(b"0")
         async with session.get(f"{url}healthz") as response:
@@ -85,7 +90,7 @@ async def test_a_node_that_has_stopped_for_good_is_not_alive(server: str) -> Non
 @pytest.mark.asyncio
 async def test_a_node_without_a_leader_is_alive_and_not_ready_and_says_why(server: str) -> None:
     leaderless = alone({1: "127.0.0.1:7401", 2: "127.0.0.1:1"})
-    async with SERVERS[server](leaderless) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, leaderless) as url, ClientSession(timeout=DEADLINE) as session:
         async with session.get(url + "healthz") as response:
             assert response.status == 200
         async with session.get(url + "readyz") as response:
@@ -99,7 +104,7 @@ async def test_a_node_without_a_leader_is_alive_and_not_ready_and_says_why(serve
 async def test_events_stream_the_state_and_its_updates_and_end_with_the_application(server: str) -> None:
     node = alone()
     async with ClientSession(timeout=DEADLINE) as session:
-        async with SERVERS[server](node) as url:
+        async with opened(server, node) as url:
             await node.ready()
             response = await session.get(url + "events")
             assert response.headers["Content-Type"].startswith("text/event-stream")
@@ -123,7 +128,7 @@ async def test_events_stream_the_state_and_its_updates_and_end_with_the_applicat
 @pytest.mark.asyncio
 async def test_events_are_in_order_after_the_clock_was_set_back(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
     node = alone()
-    async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, node) as url, ClientSession(timeout=DEADLINE) as session:
         recorder = Recorder.of(node)
         await until(lambda: len(recorder._samples) > 1, "there are samples")
         clock = types.SimpleNamespace(**vars(time) | {"time": lambda: time.time() - 3600})
@@ -142,7 +147,7 @@ async def test_events_report_a_closed_node_and_a_client_that_lost_its_host(serve
     node = alone()
     async with (
         node,
-        SERVERS[server](aioraft.connect(node.address, config=TEST_CONFIG)) as url,
+        opened(server, aioraft.connect(node.address, config=TEST_CONFIG)) as url,
         ClientSession(timeout=DEADLINE) as session,
     ):
         async with session.get(url + "events") as response:
@@ -165,7 +170,7 @@ async def test_events_report_a_closed_node_and_a_client_that_lost_its_host(serve
 @pytest.mark.asyncio
 async def test_events_list_the_holders_of_locks(server: str) -> None:
     node = alone()
-    async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session, node.lock("invoices"):
+    async with opened(server, node) as url, ClientSession(timeout=DEADLINE) as session, node.lock("invoices"):
         async with session.get(url + "events") as response:
             async for event in read_events(response):
                 if event["locks"]:
@@ -177,7 +182,7 @@ async def test_events_list_the_holders_of_locks(server: str) -> None:
 @pytest.mark.asyncio
 async def test_prometheus_can_scrape_it(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
     node = alone()
-    async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, node) as url, ClientSession(timeout=DEADLINE) as session:
         await node.ready()
         for accepted in ("text/plain", "application/openmetrics-text; version=1.0.0"):
             async with session.get(url + "metrics", headers={"Accept": accepted}) as response:
@@ -194,14 +199,14 @@ async def test_prometheus_can_scrape_it(server: str, monkeypatch: pytest.MonkeyP
 async def test_commands_need_the_token(server: str) -> None:
     right = {"Authorization": f"Bearer {TOKEN}"}
     async with (
-        SERVERS[server](alone()) as url,
+        opened(server, alone()) as url,
         ClientSession(timeout=DEADLINE) as session,
         session.post(url + "snapshot", headers=right) as response,
     ):
         assert response.status == 403
         assert "token=" in await response.text()
     node = alone()
-    async with SERVERS[server](node, token=TOKEN) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, node, token=TOKEN) as url, ClientSession(timeout=DEADLINE) as session:
         await node.propose(b"5")
         wrong = ("Bearer wrong", f"Bearer {TOKEN.upper()}", TOKEN)
         for given in ({}, *({"Authorization": each} for each in wrong), {"Cookie": f"Bearer={TOKEN}"}):
@@ -217,21 +222,20 @@ async def test_commands_need_the_token(server: str) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_trailing_newline_of_the_token_is_ignored_with_a_warning(server: str) -> None:
-    with pytest.warns(UserWarning, match="^token begins or ends with whitespace"):
-        async with (
-            SERVERS[server](alone(), token=f"{TOKEN}\n") as url,
-            ClientSession(timeout=DEADLINE) as session,
-            session.post(url + "leader", headers={"Authorization": f"Bearer {TOKEN}"}) as response,
-        ):
-            assert response.status not in (401, 403, 500)
+async def test_a_trailing_newline_of_the_token_is_ignored(server: str) -> None:
+    async with (
+        opened(server, alone(), token=f"{TOKEN}\n") as url,
+        ClientSession(timeout=DEADLINE) as session,
+        session.post(url + "leader", headers={"Authorization": f"Bearer {TOKEN}"}) as response,
+    ):
+        assert response.status not in (401, 403, 500)
 
 
 @pytest.mark.asyncio
 async def test_locks_can_be_searched_by_their_note(server: str) -> None:
     node = alone()
     async with (
-        SERVERS[server](node) as url,
+        opened(server, node) as url,
         ClientSession(timeout=DEADLINE) as session,
         node.lock("invoices", note="Nightly"),
         node.election("boss"),
@@ -247,7 +251,7 @@ async def test_locks_can_be_searched_by_their_note(server: str) -> None:
 async def test_groups_are_found_by_kind_and_name(server: str) -> None:
     node = alone()
     rooms, sums = node.groups("rooms", Kept), node.groups("sums", Kept)
-    async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, node) as url, ClientSession(timeout=DEADLINE) as session:
         for groups, name in ((rooms, "lobby"), (rooms, "<b>ä&"), (sums, "lobby")):
             await groups.open(name)
         for _ in range(9):
@@ -278,7 +282,7 @@ async def test_groups_are_found_by_kind_and_name(server: str) -> None:
 async def test_a_browser_can_tell_clients_apart(server: str) -> None:
     """Client ids are above 2^53, where JavaScript rounds numbers."""
     node = alone()
-    async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, node) as url, ClientSession(timeout=DEADLINE) as session:
         await node.ready()
         async with (
             aioraft.connect(node.address, config=TEST_CONFIG) as one,
@@ -300,7 +304,7 @@ async def test_a_browser_can_tell_clients_apart(server: str) -> None:
 @pytest.mark.asyncio
 async def test_routes_for_members_and_leader_run_valid_requests_and_refuse_others(server: str) -> None:
     node = alone()
-    async with SERVERS[server](node, token=TOKEN) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, node, token=TOKEN) as url, ClientSession(timeout=DEADLINE) as session:
         await node.ready()
 
         async def ask(path: str, body: Any) -> tuple[int, Any]:
@@ -329,7 +333,7 @@ async def test_routes_for_members_and_leader_run_valid_requests_and_refuse_other
 @pytest.mark.asyncio
 async def test_a_deeply_nested_json_body_is_refused(server: str) -> None:
     node = alone()
-    async with SERVERS[server](node, token=TOKEN) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, node, token=TOKEN) as url, ClientSession(timeout=DEADLINE) as session:
         await node.ready()
         headers = {"Authorization": f"Bearer {TOKEN}"}
         async with session.post(url + "members", data=b"[" * 60_000, headers=headers) as response:
@@ -340,7 +344,7 @@ async def test_a_deeply_nested_json_body_is_refused(server: str) -> None:
 async def test_cors_allows_only_the_origins_of_members_and_configured_ones(server: str) -> None:
     node = alone()
     async with (
-        SERVERS[server](node, origins=["https://raft.example.org"]) as url,
+        opened(server, node, origins=["https://raft.example.org"]) as url,
         ClientSession(timeout=DEADLINE) as session,
     ):
         await node.update_member(1, metadata={"http": "http://127.0.0.1:8001/", "admin": "http://10.0.0.1:9400/raft"})
@@ -369,7 +373,7 @@ async def test_cors_allows_only_the_origins_of_members_and_configured_ones(serve
 
 @pytest.mark.asyncio
 async def test_the_dashboard_and_its_files_are_served(server: str) -> None:
-    async with SERVERS[server](alone()) as url, ClientSession(timeout=DEADLINE) as session:
+    async with opened(server, alone()) as url, ClientSession(timeout=DEADLINE) as session:
         async with session.get(url.removesuffix("/")) as response:
             assert (response.status, str(response.url)) == (200, url)
             page = await response.text()

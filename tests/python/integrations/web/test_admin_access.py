@@ -40,12 +40,48 @@ async def test_aiohttp_tells_local_requests_from_forwarded_ones():
                 assert response.status == status
 
 
-@pytest.mark.parametrize("stranger", [("10.0.0.7", FORWARDED), ("11.0.0.7", {})])
-@pytest.mark.parametrize(("open_to", "warnings"), [(None, 1), ("anywhere", 0)])
-async def test_an_unprotected_dashboard_warns_once(stranger, open_to, warnings, caplog):
-    app = aioraft.asgi.admin(alone(), open_to=open_to)
-    await get(app, "", "10.0.0.7")
-    await get(app, "healthz", *stranger)
-    assert "every visitor" not in caplog.text
-    assert [(await get(app, "", *stranger)).status_code for _ in range(2)] == [200, 200]
-    assert caplog.text.count("every visitor") == warnings
+async def test_a_stranger_is_told_how_the_operator_opens_the_dashboard():
+    refusal = await get(aioraft.asgi.admin(alone()), "", "127.0.0.1")
+    assert refusal.status_code == 403
+    assert "dashboard_port=" in refusal.text and "token=" in refusal.text
+
+
+async def test_only_the_members_pages_may_send_the_token():
+    async with alone() as node:
+        app = aioraft.asgi.admin(node, token=TOKEN, origins=["https://one.example"])
+        async with httpx2.AsyncClient(transport=httpx2.ASGITransport(app)) as browser:
+            for origin, allowed in (("https://one.example", "Authorization"), ("https://other.example", None)):
+                answer = await browser.options("http://two.example/events", headers={"Origin": origin})
+                assert answer.headers.get("Access-Control-Allow-Headers") == allowed
+
+
+PLACEHOLDERS = ['""', "''", "${STORE_TOKEN}", '"${token:-}"', "$(cat token)", "`cat token`", "$STORE_TOKEN", "%TOKEN%"]
+PLACEHOLDERS += ["{{ .Values.token }}", "<a long secret>", "shop-${STORE_TOKEN}", "${STORE_TOKEN} # rotated in May"]
+
+
+async def test_a_placeholder_is_no_token(caplog):
+    async with alone() as node:
+        for text in PLACEHOLDERS:
+            caplog.clear()
+            app = aioraft.asgi.admin(node, token=text)
+            assert "placeholder" in caplog.text
+            for sent in (text, text.strip("\"'")):
+                refusal = await get(app, "locks", "127.0.0.1", {"Authorization": f"Bearer {sent}"})
+                assert (refusal.status_code, "placeholder" in refusal.text) == (403, True), text
+            assert (await get(app, "healthz", "127.0.0.1")).status_code == 200
+
+
+@pytest.mark.parametrize(
+    ("configured", "accepted"),
+    [
+        (f'"{TOKEN}"\r\n', [TOKEN, f'"{TOKEN}"']),
+        ("$2b$12$k3Jq8sLm2Xv9Rt5Bn7Wz", ["$2b$12$k3Jq8sLm2Xv9Rt5Bn7Wz"]),
+        ("$k3Jq8sLm2Xv9Rt5Bn7Wz", ["$k3Jq8sLm2Xv9Rt5Bn7Wz"]),
+        ("k3Jq${8s}Lm2%X<v9>Rt5$(B", ["k3Jq${8s}Lm2%X<v9>Rt5$(B"]),
+    ],
+)
+async def test_a_secret_may_have_quotes_and_dollars(configured, accepted):
+    app = aioraft.asgi.admin(alone(), token=configured)
+    for sent in accepted:
+        assert (await get(app, "", "10.0.0.7", {"Authorization": f"Bearer {sent}"})).status_code == 200
+    assert (await get(app, "", "10.0.0.7", {"Authorization": f"Bearer {accepted[0]}x"})).status_code == 401

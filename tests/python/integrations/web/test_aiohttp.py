@@ -62,7 +62,7 @@ async def test_several_nodes_need_keys_of_their_own() -> None:
 async def test_the_admin_application_can_have_a_port_of_its_own() -> None:
     async with (
         make_node() as node,
-        TestClient(TestServer(aioraft.aiohttp.admin(node))) as client,
+        TestClient(TestServer(aioraft.aiohttp.admin(node, open_to="anywhere"))) as client,
         client.get("/healthz") as response,
     ):
         assert response.status == 200
