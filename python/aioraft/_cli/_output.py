@@ -36,8 +36,9 @@ def sections(parts: Iterable[tuple[str, Sequence[str]]]) -> list[str]:
 
 
 def is_confirmed(prompt: str, expected: str) -> bool:
+    """Ask the user to type `expected`. Control characters in it may be typed in the escaped form of the prompt."""
     try:
-        return input(prompt) == expected
+        return input(printable(prompt)) in (expected, printable(expected))
     except EOFError:
         sys.stdout.write("\n")
         return False
@@ -84,7 +85,10 @@ def write_lines(lines: Iterable[str]) -> None:
 
 def write_result(arguments: argparse.Namespace, as_json: object, *lines: str, indent: int | None = None) -> None:
     """Write a command's result for people, or with `--json` for scripts."""
-    write_lines([json.dumps(as_json, indent=indent)] if arguments.json else lines)
+    if arguments.json:
+        write_lines([json.dumps(as_json, indent=indent)])
+    else:
+        write_lines(printable(line) for text in lines for line in text.split("\n"))
 
 
 def write_notice(source: str, text: object) -> None:

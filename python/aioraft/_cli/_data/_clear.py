@@ -15,7 +15,7 @@ from aioraft._binding._wire._inventory_rows import ListedObject
 from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
-from .._output import is_confirmed, printable
+from .._output import is_confirmed
 from ._object_kinds import KINDS
 from ._objects import list_contents
 
@@ -44,7 +44,7 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
     if (kind := found.get("ready_made", found["kind"])) is None or kind not in KINDS:
         raise CommandError(f"{what} is a {found['kind']}, which only its own commands can empty", ExitStatus.REFUSED)
     size = f"entries: {found['entries']:,}, {format_bytes(found['size_bytes'] or 0)}"
-    prompt = printable(f"This permanently empties the {kind} {what} ({size}). Type its name to continue: ")
+    prompt = f"This permanently empties the {kind} {what} ({size}). Type its name to continue: "
     if not (arguments.yes or is_confirmed(prompt, name)):
         raise CommandError("nothing was changed: type the object's name, or add --yes", ExitStatus.REFUSED)
     cls = getattr(objects, kind)

@@ -12,7 +12,7 @@ from aioraft import _core
 from aioraft._binding._errors import RaftError
 
 from .._command import CommandError, ExitStatus, Subcommand
-from .._output import format_groups, is_confirmed, write_notice
+from .._output import format_groups, is_confirmed, printable, write_notice
 from ._data_dir import Report, check_stopped_database, read_report
 from ._database_check import DatabaseCheck
 from ._file_ownership import keeping_owner
@@ -173,7 +173,7 @@ def _report_recovered(recovery: Recovery) -> str:
     first_step = "fix the SQLite database as the warning says\n" if recovery["damage"] else ""
     return f"""\
 node {recovery["id"]} is the only member of cluster {recovery["cluster"]!r} now; the nodes {lost} are removed{groups}
-the directory as it was is at {recovery["copy"]}
+the directory as it was is at {printable(str(recovery["copy"]))}
 {first_step}\
 start the node, and then new members: with seeds they join automatically, otherwise use `aioraft add`, `aioraft promote`
 """

@@ -14,6 +14,7 @@ import pytest
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._disk._recover import Recovery
+from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from tests.support.command_line import command
 from tests.support.processes import DEADLINE_S, reserved_addresses
@@ -239,6 +240,29 @@ async def test_recover_warns_of_data_loss_and_asks_for_confirmation(raft_cluster
     again = command("recover", "--yes", str(data))
     assert again.returncode == Status.UNREADABLE
     assert "only member" in again.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_recover_escapes_names_and_accepts_the_escaped_one(tmp_path: pathlib.Path) -> None:
+    name = "a\x1b[2J"
+    with reserved_addresses(2) as members:
+        nodes = [
+            aioraft.Node(
+                id=number,
+                members=members,
+                cluster=name,
+                data_dir=tmp_path / f"{name}{number}",
+                state_machine=Adder(),
+                config=TEST_CONFIG,
+            )
+            for number in members
+        ]
+        async with nodes[0], nodes[1]:
+            await nodes[0].propose(b"1")
+    said = recover_with_answer(tmp_path / f"{name}1", "a\\x1b[2J\n")
+    assert said.returncode == Status.OK, said
+    assert "\x1b" not in said.stdout + said.stderr
 
 
 def test_recover_refuses_a_path_that_is_not_a_data_directory(tmp_path: pathlib.Path) -> None:
