@@ -26,7 +26,7 @@ from typing import IO, Any, Final, NamedTuple, Never, Self
 import aioraft
 
 from .._binding._config import TLS, is_loopback, parse_address
-from .._binding._errors import ConfigError
+from .._binding._errors import ConfigError, safe_repr
 from ..objects import Dict, Table, command
 
 _log = logging.getLogger("aioraft.patroni")
@@ -123,6 +123,8 @@ class Settings:
     ca: str | None
     cert: str | None
     key: str | None
+    insecure: bool
+    """Whether the operator allows a new cluster that `is_exposed`."""
 
     @classmethod
     def read(cls, section: Mapping[str, Any]) -> Self:
@@ -135,6 +137,9 @@ class Settings:
             raise ConfigError("raft: it needs self_addr, partner_addrs, or both")
         for node in nodes:
             parse_address("an address in raft", node)
+        insecure = section.get("insecure", False)
+        if not isinstance(insecure, bool):
+            raise ConfigError(f"raft.insecure = {safe_repr(insecure)}: it must be true or false, without quotes")
         return cls(
             nodes=nodes,
             own=own,
@@ -144,6 +149,7 @@ class Settings:
             ca=section.get("cacert"),
             cert=section.get("cert"),
             key=section.get("key"),
+            insecure=insecure,
         )
 
     @property
@@ -233,9 +239,24 @@ class NodeSupervisor:
 _MIB = 1024 * 1024
 
 
-async def _run_until_stdin_closes(settings: Settings) -> None:
-    """Run until standard input ends. Raises `RaftError` if the node cannot start, or stops by itself."""
-    node = aioraft.Node[Never](
+def _make_node(settings: Settings) -> aioraft.Node[Never]:
+    """Return this machine's node. Only the operator's explicit choice lets it bootstrap an unprotected cluster.
+
+    It still starts in an existing one, also on an empty disk: otherwise an upgrade would stop PostgreSQL.
+    """
+    join_only = settings.is_exposed and not settings.insecure
+    if join_only:
+        _log.warning(
+            "the section raft: has neither a password nor certificates, so any program that reaches %s can read and "
+            "change the store. This node joins an existing cluster, but does not bootstrap a new one: for that, set "
+            "raft.password on all machines, or raft.insecure: true if the network is trusted",
+            settings.listen or settings.own,
+        )
+    # The state takes only some KiB, so the log needs less than the default of 256 MiB.
+    config = aioraft.Config(
+        log_bytes=16 * _MIB, tls=settings.tls(is_node=True), insecure=settings.is_exposed, join_only=join_only
+    )
+    return aioraft.Node[Never](
         name=str(settings.own),
         advertise=settings.own,
         listen=settings.listen,
@@ -244,9 +265,13 @@ async def _run_until_stdin_closes(settings: Settings) -> None:
         data_dir=settings.data_dir,
         cluster=CLUSTER,
         objects={OBJECT: Keys()},
-        # The state takes only some KiB, so the log needs less than the default of 256 MiB.
-        config=aioraft.Config(log_bytes=16 * _MIB, tls=settings.tls(is_node=True), insecure=settings.is_exposed),
+        config=config,
     )
+
+
+async def _run_until_stdin_closes(settings: Settings) -> None:
+    """Run until standard input ends. Raises `RaftError` if the node cannot start, or stops by itself."""
+    node = _make_node(settings)
     loop = asyncio.get_running_loop()
     stdin_closed = asyncio.Event()
     # Standard input is readable again only when it is closed: nothing follows the settings.

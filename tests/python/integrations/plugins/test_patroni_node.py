@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import errno
 import os
 import pathlib
@@ -16,6 +18,7 @@ import aioraft
 from aioraft._patroni import _node as _node
 from aioraft._patroni import _password
 from aioraft._patroni._node import Settings
+from tests.support.processes import reserved_addresses
 
 pytestmark = pytest.mark.unit
 
@@ -60,3 +63,54 @@ def test_a_password_needs_no_memfd_create(monkeypatch: pytest.MonkeyPatch) -> No
         assert (pathlib.Path(path).read_bytes(), os.stat(path).st_nlink) == (b"a key", 0)
     finally:
         os.close(int(path.rpartition("/")[2]))
+
+
+def test_insecure_must_be_a_boolean() -> None:
+    with pytest.raises(aioraft.ConfigError, match=r"raft\.insecure"):
+        Settings.read(SECTION | {"insecure": "false"})
+
+
+@pytest.mark.parametrize(
+    ("section", "bootstraps"),
+    [
+        ({}, True),
+        ({"bind_addr": "0.0.0.0:2222"}, False),
+        ({"bind_addr": "0.0.0.0:2222", "password": ""}, False),
+        ({"bind_addr": "0.0.0.0:2222", "insecure": True}, True),
+        pytest.param({"bind_addr": "0.0.0.0:2222", "password": "secret"}, True, marks=pytest.mark.slow),
+    ],
+)
+def test_only_an_unprotected_node_needs_the_choice(section: dict[str, Any], bootstraps: bool) -> None:
+    node = _node._make_node(Settings.read({"self_addr": "127.0.0.1:2222", **section}))
+    assert node.config.join_only is not bootstraps
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+@pytest.mark.virtual(always=True)
+async def test_without_a_password_nodes_restart_and_join_but_do_not_bootstrap(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(_node, "is_loopback", lambda _: False)
+
+    async def write_on_all(folders: str, **choice: bool) -> list[str]:
+        """Start a node in each of the folders, add a key on each, and return the keys that the last one sees."""
+        async with contextlib.AsyncExitStack() as stack, asyncio.timeout(60):
+            nodes = []
+            for address, folder in zip(addresses, folders, strict=True):
+                section = {"self_addr": address, "partner_addrs": addresses, "data_dir": str(tmp_path / folder)}
+                nodes.append(_node._make_node(Settings.read(section | choice)))
+                stack.push_async_callback(nodes[-1].aclose)
+            await asyncio.gather(*(node.start() for node in nodes))
+            for node, folder in zip(nodes, folders, strict=True):
+                await node.ready(timeout=None)
+                await node.objects[_node.OBJECT].write(folder, "")
+            return list(await nodes[-1].objects[_node.OBJECT].keys())
+
+    with reserved_addresses(3) as reserved:
+        addresses = sorted(reserved.values())
+        with pytest.raises(TimeoutError):
+            await write_on_all("abc")
+        assert "raft.insecure" in caplog.text
+        assert await write_on_all("abc", insecure=True) == [*"abc"]
+        assert await write_on_all("dbc") == [*"abcd"]
