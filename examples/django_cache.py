@@ -12,6 +12,7 @@ prefix, so clearing the pages keeps the sessions.
 """
 
 import contextlib
+import datetime
 import functools
 import pickle
 import urllib.parse
@@ -25,6 +26,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 import aioraft.sync
 from aioraft.objects import Dict
+
+LAST_DATE = datetime.datetime(3000, 1, 1, tzinfo=datetime.UTC).timestamp()  # a `datetime` cannot hold every timeout
 
 
 @functools.cache
@@ -40,6 +43,10 @@ def dumps(value: Any) -> bytes:
 
 def loads(data: bytes) -> Any:
     return pickle.loads(data) if data.startswith(pickle.PROTO) else int(data)
+
+
+def has_passed(date: datetime.datetime | None) -> bool:
+    return date is not None and date <= datetime.datetime.now(datetime.UTC)
 
 
 class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
@@ -71,7 +78,7 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
-        if ttl is not None and ttl <= 0:
+        if has_passed(ttl):
             self._items.delete(name, timeout=self._wait)
         else:
             self._items.put(name, dumps(value), ttl, timeout=self._wait)
@@ -85,7 +92,7 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return {by_name[name]: loads(data) for name, data in found.items()}
 
     def set_many(self, data: dict[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[str]:
-        if (ttl := self._ttl(timeout)) is None or ttl > 0:
+        if not has_passed(ttl := self._ttl(timeout)):
             with contextlib.suppress(aioraft.ProposalTooLargeError):  # then one by one
                 items = {self.make_and_validate_key(key, version): dumps(data[key]) for key in data}
                 self._items.update(items, ttl, timeout=self._wait)
@@ -94,13 +101,13 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
-        if ttl is not None and ttl <= 0:
+        if has_passed(ttl):
             return not self.has_key(key, version)
         return self._items.compare_and_set(name, None, dumps(value), ttl, timeout=self._wait)
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
-        if ttl is not None and ttl <= 0:
+        if has_passed(ttl):
             return self._items.delete(name, timeout=self._wait)
         return self._items.expire(name, ttl, timeout=self._wait)
 
@@ -131,6 +138,7 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
             )
         self._items.delete_prefix(self._namespace, timeout=self._wait)
 
-    def _ttl(self, timeout: Any) -> float | None:
-        ttl: float | None = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
-        return ttl
+    def _ttl(self, timeout: Any) -> datetime.datetime | None:
+        """Return the date of expiry. A `ttl` in seconds would not pass while the cluster is down."""
+        end: float | None = self.get_backend_timeout(timeout)
+        return None if end is None else datetime.datetime.fromtimestamp(min(max(end, 0), LAST_DATE), datetime.UTC)

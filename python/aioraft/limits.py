@@ -5,8 +5,8 @@ node = aioraft.sync.Node.from_env(objects={"limits": Dict[int]()})
 limiter = Limiter(get_remote_address, storage_uri="aioraft://limits", storage_options={"node": node})
 ```
 
-Importing this module registers the schemes. The rest of the URI names the `Dict`. A window ends when its key expires,
-so the workers' clocks need not agree.
+Importing this module registers the schemes. The rest of the URI names the `Dict`. A window of a minute or more ends
+at its `reset_time`, even if the cluster is down meanwhile. A shorter one does not depend on the workers' clocks.
 
 The option `timeout` bounds each call, in seconds. In an outage, calls fail immediately (`Calls.check_leader`), so that
 the limiter's own fallback can take over.
@@ -18,10 +18,12 @@ the limiter's own fallback can take over.
 from __future__ import annotations
 
 import contextlib
+import datetime
+import functools
 import math
 import time
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from limits import storage as blocking
 from limits.aio import storage as awaited
@@ -33,6 +35,7 @@ from ._binding._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from ._binding._errors import ConfigError, RaftError, ReentrantCallError
 from ._binding._runtime._accept_sync_nodes import on_loop_of, unwrapped
 from ._binding._runtime._transaction_context import independent_calls
+from ._expiry_dates import ExpiryDates
 from .objects import Dict
 from .objects._transactions._transaction import Transaction
 
@@ -42,6 +45,15 @@ T = TypeVar("T")
 
 _Steps: TypeAlias = Generator[Any, Any, T]
 """The body of a transaction for both storages. It yields each call of the `Dict`, and gets its result."""
+
+_DATED_WINDOW_MIN_S: Final = 60
+"""A shorter window expires after seconds, not at a date: a worker whose clock is slightly behind would end it at once,
+and so lift the limit."""
+
+
+def _ttl(dates: ExpiryDates, window_s: int, seconds: float) -> datetime.datetime | float:
+    """Return the `ttl` for a key that expires in `seconds`, and belongs to a window of `window_s`."""
+    return seconds if window_s < _DATED_WINDOW_MIN_S else dates.ttl(seconds)
 
 
 def _number_of(key: str) -> int:
@@ -66,10 +78,10 @@ def _moving_window(counts: Any, key: str, expiry: int) -> _Steps[tuple[float, in
     return time.time() - age_s, used
 
 
-def _acquire_moving(counts: Any, key: str, limit: int, expiry: int, amount: int) -> _Steps[bool]:
+def _acquire_moving(counts: Any, key: str, dates: ExpiryDates, limit: int, expiry: int, amount: int) -> _Steps[bool]:
     _, used, total = yield from _hits(counts, key + "\0m")
     if (fits := used + amount <= limit) and amount > 0:
-        yield counts.put(f"{key}\0m{total:016x}", amount, expiry)
+        yield counts.put(f"{key}\0m{total:016x}", amount, _ttl(dates, expiry, expiry))
     return fits
 
 
@@ -86,10 +98,10 @@ def _sliding_window(counts: Any, key: str, expiry: int) -> _Steps[tuple[tuple[in
     return (sum(before), ttl - expiry if before else 0.0, count, ttl), _number_of(newest)
 
 
-def _acquire_sliding(counts: Any, key: str, limit: int, expiry: int, amount: int) -> _Steps[bool]:
+def _acquire_sliding(counts: Any, key: str, dates: ExpiryDates, limit: int, expiry: int, amount: int) -> _Steps[bool]:
     (previous, previous_ttl, current, ttl), number = yield from _sliding_window(counts, key, expiry)
     if fits := math.floor(previous * previous_ttl / expiry) + current + amount <= limit:
-        yield counts.increment(f"{key}\0s{number:016x}", amount, ttl or 2 * expiry)
+        yield counts.increment(f"{key}\0s{number:016x}", amount, _ttl(dates, expiry, ttl or 2 * expiry))
     return fits
 
 
@@ -142,6 +154,7 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
         super().__init__(uri, wrap_exceptions)
         self._node, self._dict, self._prefix = node, node.object(Dict[int], _name_in(uri)), f"{key_prefix}:"
         self._timeout = _checked(timeout)
+        self._dates = ExpiryDates()
 
     @property
     def _counts(self) -> sync.Dict[int]:
@@ -155,7 +168,10 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
 
     @independent_calls()
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return self._counts.increment(self._key(key), amount, expiry, timeout=self._timeout)
+        increment = functools.partial(self._counts.increment, self._key(key), amount, timeout=self._timeout)
+        with self._dates.suppress_refusal():
+            return increment(_ttl(self._dates, expiry, expiry))
+        return increment(expiry)
 
     @independent_calls()
     def get(self, key: str) -> int:
@@ -166,13 +182,13 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
         return (self._counts.ttl(self._key(key), timeout=self._timeout) or 0) + time.time()
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        return self._transact(_acquire_moving, key, limit, expiry, amount)
+        return self._transact(_acquire_moving, key, self._dates, limit, expiry, amount)
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         return self._transact(_moving_window, key, expiry)
 
     def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        return self._transact(_acquire_sliding, key, limit, expiry, amount)
+        return self._transact(_acquire_sliding, key, self._dates, limit, expiry, amount)
 
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         return self._transact(_sliding_window, key, expiry)[0]
@@ -195,7 +211,7 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
         return False
 
     @independent_calls()
-    def _transact(self, body: Callable[..., _Steps[T]], key: str, *args: int) -> T:
+    def _transact(self, body: Callable[..., _Steps[T]], key: str, *args: object) -> T:
         def rate_limit(t: sync.Transaction, counts: sync.Dict[int]) -> T:
             steps, result = body(t.on(counts), self._key(key), *args), None
             try:
@@ -204,6 +220,8 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
             except StopIteration as end:
                 return cast("T", end.value)
 
+        with self._dates.suppress_refusal():
+            return self._node.transact(rate_limit, self._counts, timeout=self._timeout)
         return self._node.transact(rate_limit, self._counts, timeout=self._timeout)
 
 
@@ -225,6 +243,7 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
         super().__init__(uri, wrap_exceptions)
         self._node: Calls[Any] | sync.Calls[Any] = node
         self._name, self._prefix, self._timeout = _name_in(uri), f"{key_prefix}:", _checked(timeout)
+        self._dates = ExpiryDates()
         _ = self._counts  # checks the name
 
     @property
@@ -233,12 +252,21 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
         return Dict[int].on(node, self._name)
 
     async def _call(self, action: Callable[[Dict[int]], Awaitable[T]]) -> T:
+        return await self._on_node(lambda _: action(self._counts))
+
+    async def _on_node(self, action: Callable[[Calls[Any]], Awaitable[T]]) -> T:
         self._node.check_leader()
         with independent_calls():
-            return await on_loop_of(self._node, lambda _: action(self._counts))
+            with self._dates.suppress_refusal():
+                return await on_loop_of(self._node, action)
+            return await on_loop_of(self._node, action)
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return await self._call(lambda counts: counts.increment(self._key(key), amount, expiry, timeout=self._timeout))
+        return await self._call(
+            lambda counts: counts.increment(
+                self._key(key), amount, _ttl(self._dates, expiry, expiry), timeout=self._timeout
+            )
+        )
 
     async def get(self, key: str) -> int:
         return await self._call(lambda counts: counts.get(self._key(key), timeout=self._timeout)) or 0
@@ -247,13 +275,13 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
         return (await self._call(lambda counts: counts.ttl(self._key(key), timeout=self._timeout)) or 0) + time.time()
 
     async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        return await self._transact(_acquire_moving, key, limit, expiry, amount)
+        return await self._transact(_acquire_moving, key, self._dates, limit, expiry, amount)
 
     async def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         return await self._transact(_moving_window, key, expiry)
 
     async def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        return await self._transact(_acquire_sliding, key, limit, expiry, amount)
+        return await self._transact(_acquire_sliding, key, self._dates, limit, expiry, amount)
 
     async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         return (await self._transact(_sliding_window, key, expiry))[0]
@@ -273,7 +301,7 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
             return True
         return False
 
-    async def _transact(self, body: Callable[..., _Steps[T]], key: str, *args: int) -> T:
+    async def _transact(self, body: Callable[..., _Steps[T]], key: str, *args: object) -> T:
         async def rate_limit(t: Transaction) -> T:
             steps, result = body(t.on(self._counts), self._key(key), *args), None
             try:
@@ -282,6 +310,4 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
             except StopIteration as end:
                 return cast("T", end.value)
 
-        self._node.check_leader()
-        with independent_calls():
-            return await on_loop_of(self._node, lambda node: node.transact(rate_limit, timeout=self._timeout))
+        return await self._on_node(lambda node: node.transact(rate_limit, timeout=self._timeout))

@@ -187,6 +187,29 @@ def test_what_django_expects_of_a_cache(node: aioraft.sync.Node[Never], monkeypa
             cache.incr(key)
 
 
+def test_the_cache_expires_while_the_cluster_is_down(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(EXAMPLES)
+
+    def new_node() -> aioraft.sync.Node[Never]:
+        objects = {"django": Dict[bytes]()}
+        return aioraft.sync.Node(id=1, members=members, data_dir=tmp_path, objects=objects, config=TEST_CONFIG)
+
+    with reserved_addresses(1) as members:
+        with new_node() as node:
+            cache = importlib.import_module("django_cache").ClusterCache(node.address, {"TIMEOUT": 2})
+            cache.set("endless", 1, 1e300)
+            cache.set("touch", 1, None)
+            cache.touch("touch")
+            cache.set("set", 1)
+            cache.set_many({"set_many": 1})
+            cache.add("add", 1)
+            end = time.time() + 2
+        time.sleep(max(0, end - time.time()))
+        with new_node() as node:
+            node.ready()
+            assert node.object(Dict[bytes], "django").keys() == [":1:endless"]
+
+
 def test_counters_lose_no_addition_and_keep_their_expiry(node: aioraft.sync.Node[Never]) -> None:
     cache = importlib.import_module("django_cache").ClusterCache(node.address, {"TIMEOUT": None})
 
