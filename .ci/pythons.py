@@ -30,7 +30,7 @@ ENTRY_POINTS: Final = {
     ),
     "aioraft.__main__": ("integrations/cli/test_cli.py", "integrations/cli/test_serve.py"),
     "aioraft.aiohttp": ("integrations/web/test_aiohttp.py",),
-    "aioraft.aiohttp_session": ("integrations/plugins/test_back_ends.py",),
+    "aioraft.aiohttp_session": ("integrations/plugins/test_web_sessions.py",),
     "aioraft.asgi": ("integrations/web/test_running_node.py",),
     "aioraft.coordination": ("binding/coordination/test_elections.py",),
     "aioraft.django": ("integrations/web/test_wsgi_errors.py",),

@@ -1,18 +1,16 @@
-"""The back ends for aiohttp-session, limits and python-socketio. tests/frameworks has them in real services."""
+"""The back ends for limits and python-socketio. tests/frameworks has them in real services."""
 
 import asyncio
 import json
 from unittest import mock
 
 import limits
-import msgspec
 import pytest
-from aiohttp import web
 
-import aioraft.aiohttp_session
 import aioraft.limits
 import aioraft.socketio
 import aioraft.sync
+from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict, Topic
 from aioraft.objects._topics import _topic
 from aioraft.testing import Cluster
@@ -23,28 +21,6 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 FIVE = limits.parse("5/hour")
-
-
-@pytest.mark.virtual
-async def test_a_session_expires_is_deleted_and_has_no_cookie_of_the_visitors_choice():
-    async with Deployment(None, it=Dict[str]) as cluster:
-        storage = aioraft.aiohttp_session.Storage(cluster[1], cookie_name="s", max_age=3600)
-
-        async def visit(cookie, change):
-            session, response = await storage.load_session(mock.Mock(cookies={"s": cookie})), web.Response()
-            before = {**session}
-            change(session)
-            await storage.save_session(None, response, session)
-            return before, response.cookies["s"].value
-
-        _, cookie = await visit("chosen\udcff", lambda it: it.update(user="ann"))
-        assert cookie.isalnum()
-        assert cookie not in str(await cluster[1].items())
-        assert await visit(cookie, lambda it: it.invalidate()) == ({"user": "ann"}, "")
-        assert await cluster[1].size() == 0
-        await visit(cookie, lambda it: it.update(user="bob"))
-        await cluster.advance(3601)
-        assert await cluster[1].size() == 0
 
 
 @pytest.mark.slow
@@ -195,25 +171,50 @@ async def test_clients_connect_to_a_server_with_threads_that_does_not_listen_yet
         assert manager.pre_connect(client, "/")
 
 
-class WithoutDates(Dict[str]):
+class CountsWithoutDates(Dict[int]):
     @aioraft.command
     def touch(self) -> None:
         pass
 
 
-@pytest.mark.virtual
-@pytest.mark.parametrize("kind", [Dict[str], Dict[bytes], WithoutDates])
-async def test_a_session_from_an_encoder_of_bytes_ages_while_the_cluster_is_down(kind, tmp_path):
-    async with Deployment(tmp_path, it=kind) as cluster:
-        storage = aioraft.aiohttp_session.Storage(cluster[1], cookie_name="s", encoder=msgspec.json.encode)
-        session, response = await storage.new_session(), web.Response()
-        session["user"], session.max_age = "zoë", 60
-        await storage.save_session(None, response, session)
-        assert (await storage.load_session(mock.Mock(cookies={"s": response.cookies["s"].value})))["user"] == "zoë"
+@pytest.mark.slow
+@pytest.mark.virtual(always=True)
+@pytest.mark.parametrize("strategy", limits.aio.strategies.STRATEGIES)
+async def test_a_window_of_a_minute_ends_while_the_cluster_is_down(strategy, tmp_path):
+    def limiter():
+        storage = limits.storage.storage_from_string("async+aioraft://it", node=cluster.nodes[0])
+        return limits.aio.strategies.STRATEGIES[strategy](storage)
+
+    limit = limits.parse("1/minute")
+    async with Deployment(tmp_path, it=Dict[int]) as cluster:
+        assert [await limiter().hit(limit) for _ in range(2)] == [True, False]
         await cluster.nodes[0].aclose()
-        await asyncio.sleep(61)
-        sessions = await cluster.deploy(snapshot=False, it=kind)
-        await cluster.advance(1)
-        assert await sessions.size() == (kind is WithoutDates)
-        await cluster.advance(60)
-        assert await sessions.size() == 0
+        await asyncio.sleep(121)
+        await cluster.deploy(snapshot=False, it=Dict[int])
+        assert [await limiter().hit(limit) for _ in range(2)] == [True, False]
+
+
+@pytest.mark.virtual(always=True)
+async def test_a_short_window_holds_for_a_worker_whose_clock_is_behind(monkeypatch):
+    async with Deployment(None, it=Dict[int]) as cluster:
+        behind = mock.Mock(wall_ns=lambda: runtime.wall_ns() - 20 * 10**9)
+        monkeypatch.setattr("aioraft._expiry_dates.runtime", behind)
+        storage = limits.storage.storage_from_string("async+aioraft://it", node=cluster.nodes[0])
+        assert [await storage.incr("ann", 10) for _ in range(2)] == [1, 2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("strategy", ["fixed-window", "moving-window"])
+@pytest.mark.parametrize("kind", [Dict[int], CountsWithoutDates])
+async def test_a_limit_uses_dates_where_its_dict_takes_them(strategy, kind):
+    with reserved_addresses(1) as members:
+        node = aioraft.sync.Node(id=1, members=members, data_dir=None, objects={"it": (counts := kind())})
+        await asyncio.to_thread(node.start)
+        try:
+            blocking = limits.storage.storage_from_string("aioraft://it", node=node)
+            awaited = limits.storage.storage_from_string("async+aioraft://it", node=node)
+            assert await asyncio.to_thread(limits.strategies.STRATEGIES[strategy](blocking).hit, FIVE, "ann")
+            assert await limits.aio.strategies.STRATEGIES[strategy](awaited).hit(FIVE, "bob")
+            assert (len(counts._end_dates), len(counts._ends)) == ((0, 2) if kind is CountsWithoutDates else (2, 0))
+        finally:
+            await asyncio.to_thread(node.close)

@@ -285,8 +285,9 @@ async def test_plug_ins_and_background_loops_stay_outside():
         await limits.acquire_entry("c", 1, 60)
         await aioraft.socketio.AsyncManager(node.objects["emitted"], write_only=True).emit("a", 0)
         sessions = aioraft.aiohttp_session.Storage(node.objects["sessions"], cookie_name="s")
-        (session := await sessions.load_session(mock.Mock(cookies={"s": "a"})))["user"] = "ann"
-        await sessions.save_session(None, mock.Mock(), session)
+        request = mock.Mock(cookies={"s": "a"})
+        (session := await sessions.load_session(request))["user"] = "ann"
+        await sessions.save_session(request, mock.Mock(), session)
         loops.append(asyncio.create_task(node.objects["jobs"].consume(node.objects["handled"].increment)))
         await asyncio.sleep(1)
         raise RefusedError
