@@ -89,6 +89,7 @@ __all__ = [
     "contains_pem",
     "describe_type",
     "exception_for_log",
+    "exception_text",
     "format_bytes",
     "safe_repr",
 ]
@@ -118,22 +119,37 @@ def safe_repr(value: object) -> str:
     return text if len(text) <= _REPR_CHARS_MAX else f"{text[:_REPR_CHARS_MAX]}..."
 
 
-def exception_for_log(error: BaseException) -> str:
-    """Return a text such as "KeyError('nut')" for an exception of other code, in a message that is logged.
+def exception_text(error: BaseException) -> str:
+    """Return a text such as "KeyError('nut')" for an exception of other code. Never raises.
 
     It shows no more than a traceback would. `repr` may: that of aiohttp's errors has the request's headers, and that of
-    a UnicodeDecodeError all its bytes. The driver calls this by name.
+    a UnicodeDecodeError all its bytes, which can be a whole command.
     """
     name = type(error).__name__
     try:
-        is_plain = type(error).__repr__ is BaseException.__repr__ and all(
-            type(argument) in (str, int, float, type(None)) and str(argument) in str(error) for argument in error.args
-        )
-        text = repr(error) if is_plain else f"{name}({str(error)!r})"
+        message = str(error)
+        if isinstance(error, RemoteError):  # a node has called this function
+            return message
+        if isinstance(error, BaseExceptionGroup):
+            group = cast("BaseExceptionGroup[BaseException]", error)
+            return f"{name}({group.message!r}, [{', '.join(map(exception_text, group.exceptions))}])"
+        if type(error).__repr__ is BaseException.__repr__ and all(_shows(message, part) for part in error.args):
+            return repr(error)
     except Exception:
         return name
+    return f"{name}({message!r})" if message else f"{name}()"
+
+
+def _shows(message: str, argument: object) -> bool:
+    """Whether the message of an exception reveals all that the `repr` of this argument would."""
+    return (type(argument) is str and argument in message) or repr(argument) in message
+
+
+def exception_for_log(error: BaseException) -> str:
+    """Return `exception_text` for a message: shortened, without keys and certificates. The driver calls this."""
+    text = exception_text(error)
     if contains_pem(text):
-        return f"<{name} with a key or certificate in it>"
+        return f"<{type(error).__name__} with a key or certificate in it>"
     return text if len(text) <= _EXCEPTION_CHARS_MAX else f"{text[:_EXCEPTION_CHARS_MAX]}..."
 
 
@@ -505,7 +521,9 @@ class MembershipTimeoutError(MembershipError, TimeoutError):
 
 
 class RemoteError(RaftError):
-    """Raised in a client for an exception that `apply` or `query` raised on a node. The message is its `repr`.
+    """Raised in a client for an exception that `apply` or `query` raised on a node.
+
+    The message has the original's class and message, as in "OutOfStock('no nuts')".
 
     This is for an application's own exceptions, whose classes the client may not have. Builtin exceptions, such as
     ValueError, and aioraft's exceptions reach the client unchanged. After an error in `apply`, this is the `__cause__`

@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import traceback
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias, Union, cast
 
@@ -63,6 +64,28 @@ def placed(error: ValueError, step: str) -> ValueError:
     """Return `error` with `step` put in front of the path that its message names, as in "... - at `$.items[2]`"."""
     problem, found, path = str(error).partition(" - at `$")
     return ValueError(f"{problem} - at `${step}{path if found else '`'}")
+
+
+def without_value(error: Exception) -> str:
+    """Return the message of an error of the codec, without the rejected value, which may be a secret.
+
+    Only msgspec and `ipaddress` quote it. Do not use this while an entry is applied: those messages are formats.
+    """
+    text = str(error)
+    _, separator, path = text.rpartition(" - at `")
+    place = separator + path if separator and path.endswith("`") else ""
+    for problem in ("Invalid enum value", "Invalid value"):
+        if text.startswith(f"{problem} "):
+            return problem + place
+    return f"Invalid IP address or network{place}" if _is_from_ipaddress(error) else text
+
+
+def _is_from_ipaddress(error: BaseException) -> bool:
+    """Whether `ipaddress` has raised `error`, or the error that `placed` has made it from."""
+    while isinstance(error.__context__, ValueError) and error.__suppress_context__:
+        error = error.__context__
+    modules = [frame.f_globals.get("__name__") for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return isinstance(error, ValueError) and modules[-1:] == ["ipaddress"]
 
 
 class Reading:

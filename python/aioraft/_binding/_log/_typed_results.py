@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..._core import copy_result
+from .._codec._composite_decoding import without_value
 from .._codec._lowering import unchanged
 from .._codec._values import check_encodable, decoder
 from .._errors import ConfigError, Outcome, RaftError, UnreadableValueError, safe_repr
@@ -37,9 +38,10 @@ def result_reader(hint: object, *, is_applied: bool) -> Callable[[object], Any]:
             return decode(encoded)
         except Exception as cause:  # a hook of the class may raise anything
             what = ("the command was applied, so do not retry it; but its result") if is_applied else "the answer"
-            error = UnreadableValueError(f"{what} does not fit result={_name_of(hint)}: {cause}")
+            problem = without_value(cause)
+            error = UnreadableValueError(f"{what} does not fit result={_name_of(hint)}: {problem}")
             error.outcome, error.values = Outcome.APPLIED if is_applied else None, {None: copy_result(value)}
-            raise error from cause
+            raise error from (cause if problem == str(cause) else None)  # otherwise it quotes the value
 
     return read
 

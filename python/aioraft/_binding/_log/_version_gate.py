@@ -21,7 +21,7 @@ from .._errors import (
     ProposalTimeoutError,
     ReadTimeoutError,
     UpgradeError,
-    safe_repr,
+    exception_for_log,
 )
 from .._runtime import runtime
 from .._runtime._deadline import Deadline
@@ -143,4 +143,5 @@ def _upgrade_error(report: VersionReport, needed: int) -> UpgradeError:
 
 def _describe_failure(report: VersionReport) -> str:
     """Return the part of a message that names the failed upgrade and its exception."""
-    return f"upgrade({report.version + 1}) raised {safe_repr(report.failure)}"
+    raised = "an exception" if report.failure is None else exception_for_log(report.failure)
+    return f"upgrade({report.version + 1}) raised {raised}"

@@ -157,11 +157,9 @@ def _new_group(kind: Any, args: tuple[object, ...], remote: RemoteError) -> Base
 
 
 def revive_cause(error: ApplyError, declared: tuple[type[Exception], ...]) -> None:
-    """Give the cause of a command's error its declared class, also in the error's text."""
-    if (remote := error.__cause__) is not None and (revived := revive(remote, declared)) is not remote:
-        error.__cause__ = revived
-        # The text of a `RemoteError` is the `repr` that the exception had on the node.
-        error.args = (str(error).replace(repr(remote), str(remote), 1), *error.args[1:])
+    """Give the cause of a command's error its declared class."""
+    if error.__cause__ is not None:
+        error.__cause__ = revive(error.__cause__, declared)
 
 
 def revive_refusal(error: BaseException) -> BaseException:
@@ -173,11 +171,11 @@ def revive_refusal(error: BaseException) -> BaseException:
     details = error._details if isinstance(error, RemoteError) else None
     if details is None:
         return error
-    found = [_loaded_class(module, name) for module, name in details.get("refusals", ())]
+    found = [loaded_class(module, name) for module, name in details.get("refusals", ())]
     return revive(error, tuple(kind for kind in found if kind is not None))
 
 
-def _loaded_class(module: str, name: str) -> type[Exception] | None:
+def loaded_class(module: str, name: str) -> type[Exception] | None:
     """Return the exception class with this module and qualified name, without importing anything; None if there is
     none.
     """

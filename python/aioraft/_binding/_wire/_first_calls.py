@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from .._errors import AppliedWithoutResultError, ApplyError, KeyReusedError, UnreadableResultError, safe_repr
+from .._errors import AppliedWithoutResultError, ApplyError, KeyReusedError, UnreadableResultError, exception_for_log
 from ._in_process_result_copy import pickle_result, restore_result
 from ._keys import KeyedRequest
 from ._outcomes import encode_result, is_result, of_error, of_result, outcome_of
@@ -63,7 +63,8 @@ class FirstCall(NamedTuple):
             if self.is_accepted:  # a result that can be encoded, but not decoded
                 raise UnreadableResultError._caused_by(cause, index) from cause
             raise ApplyError(
-                f"apply raised {safe_repr(cause)} for the entry at index {index}, which had this call's key", index
+                f"apply raised {exception_for_log(cause)} for the entry at index {index}, which had this call's key",
+                index,
             ) from cause
         if self.pickled is None and decode_declared is not None:
             # No pickle outlasts its process. The declared type counts only if it loses nothing of the result.

@@ -25,8 +25,8 @@ from .._codec._type_hints import msgspec
 from .._codec._values import raw
 from .._compat.wire_errors import module_on_wire
 from .._embedded_database import UNFINISHED
-from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError, cause_or_self
-from ._declared_errors import describe, is_declared, revive_refusal
+from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError, cause_or_self, exception_text
+from ._declared_errors import describe, is_declared, loaded_class, revive_refusal
 from ._entries import APPLICATION
 from ._remote_tracebacks import decode_trailer
 
@@ -146,17 +146,29 @@ def is_result(outcome: bytes) -> bool:
 
 
 def of_error(error: BaseException) -> bytes:
-    """Return the outcome for an exception: JSON with its module, class, `repr` and arguments.
+    """Return the outcome for an exception: JSON with its module, class, `exception_text` and arguments.
 
     A declared exception also gets its attributes. Arguments that cannot be encoded, or are too long, are left out.
-    The outcome is the same on all nodes, and may be stored. `_remote_tracebacks` adds the frames for a client.
+    `_remote_tracebacks` adds the frames for a client.
     """
-    kind = type(error)
-    module = module_on_wire(kind)
+    return _encode_error(error, exception_text(error))
+
+
+def of_replicated_error(error: BaseException) -> bytes:
+    """Like `of_error`, for the replicated state, whose bytes must be the same on every release (rule R2).
+
+    Its text is the `repr`, which may quote a command. So decode it with `replicated_error_of`.
+    """
     try:
         text = repr(error)
     except Exception:
-        text = kind.__name__
+        text = type(error).__name__
+    return _encode_error(error, text)
+
+
+def _encode_error(error: BaseException, text: str) -> bytes:
+    kind = type(error)
+    module = module_on_wire(kind)
     try:
         # For a class that `raises=` has declared, `describe` returns all that the client needs to rebuild it.
         args = describe(error) if module not in _SHARED_ERROR_MODULES and is_declared(error) else error.args
@@ -315,6 +327,18 @@ def error_of(outcome: bytes) -> Exception:
     if (frames := decode_trailer(outcome)) is not None:
         error.__cause__ = frames
     return error
+
+
+def replicated_error_of(outcome: bytes) -> Exception:
+    """Undo `of_replicated_error`. A `RemoteError` gets the stored `repr` only if that amounts to the message."""
+    module, name, text, args = json.loads(outcome[1:])
+    short_name = name.rpartition(".")[2]
+    shows_only_args = isinstance(args, list) and text == f"{short_name}({repr(args)[1:-1]})"
+    # The message consists of the arguments, unless the class has its own `__str__`.
+    kind = loaded_class(module, name) or Exception
+    if not shows_only_args or kind.__str__ not in (BaseException.__str__, KeyError.__str__):
+        text = f"{short_name}(...)"
+    return _decode_error(module, name, text, args)
 
 
 def _decode_error(module: str, name: str, text: str, args: list[Any] | dict[str, Any] | None) -> Exception:

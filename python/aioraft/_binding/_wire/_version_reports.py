@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, TypeAlias
 
-from .._errors import safe_repr
+from .._errors import exception_for_log
 from ._declared_errors import revive_refusal
 from ._outcomes import error_of, of_error
 from ._remote_tracebacks import encode_trailer
@@ -62,9 +62,9 @@ def encode_upgrade(version: int) -> bytes:
 
 def encode_failure(code_digest: int, error: Exception) -> bytes:
     """Encode what `upgrade` has raised, with the digest of its code. This is stored in the log, so it is a format."""
-    # `of_error` encodes an exception as for a client. A long one is replaced by the beginning of its `repr`.
+    # `of_error` encodes an exception as for a client. A long one is replaced by the beginning of its text.
     if len(encoded := of_error(error)) > _FAILURE_BYTES_MAX:
-        encoded = of_error(RuntimeError(f"{safe_repr(error)[:150]}..."))
+        encoded = of_error(RuntimeError(f"{exception_for_log(error)[:150]}..."))
     return code_digest.to_bytes(8, "little") + encoded
 
 

@@ -27,7 +27,7 @@ from ..._binding._log._route import not_sent_error
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._failure_backoff import back_off_after_failures, with_failure_backoff
 from ..._binding._wire._declared_errors import revive_cause
-from ..._binding._wire._outcomes import error_of
+from ..._binding._wire._outcomes import replicated_error_of
 from .._evolution._convert._stored_results import is_typed
 from .._log._backend import Call, Compound, copy_arguments, pin_arguments
 from .._log._object_log import ObjectLog
@@ -240,7 +240,7 @@ def result_of(receipt: Receipt, what: str, read: Callable[[bytes], Any]) -> Any:
     """Return the result in an idempotency record, decoded by `read`, or raise the error that it stands for."""
     index, result, error = receipt
     if error is not None:
-        if isinstance(cause := error_of(error), KeyReusedError):
+        if isinstance(cause := replicated_error_of(error), KeyReusedError):
             raise KeyReusedError(f"{what}: {cause}", index)
         if isinstance(cause, AppliedWithoutResultError):
             raise _not_kept_error(f"{what} was rejected at index {index}; {cause}", index, accepted=False)

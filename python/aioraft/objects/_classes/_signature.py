@@ -11,6 +11,7 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
+from ..._binding._codec._composite_decoding import without_value
 from ..._binding._codec._lowering import unchanged
 from ..._binding._codec._schemas import schema_of
 from ..._binding._codec._type_hints import fill_in, hints_of
@@ -228,7 +229,7 @@ class Signature:
         except MemoryLimitError:
             raise
         except Exception as error:
-            raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
+            raise self._argument_error(error) from None
         return data
 
     def _encode_with_token(self, args: tuple[Any, ...], at: int) -> bytes:
@@ -243,7 +244,7 @@ class Signature:
         try:
             return self.check(data)
         except ValueError as error:
-            raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
+            raise self._argument_error(error) from None
 
     def read_answer(self, data: bytes) -> Any:
         """Decode the result of a query; raises TypeError if it has another type, and `MemoryLimitError`."""
@@ -252,7 +253,10 @@ class Signature:
         try:
             return self.read(data)
         except ValueError as error:
-            raise TypeError(f"{self.what} returned a type that this client's class does not declare: {error}") from None
+            problem = without_value(error)
+            raise TypeError(
+                f"{self.what} returned a type that this client's class does not declare: {problem}"
+            ) from None
 
     def check_answer(self, data: bytes) -> None:
         """Raise `MemoryLimitError` if a result cannot be decoded in this process, which may also run a node."""
@@ -315,10 +319,12 @@ class Signature:
             raise TypeError(f"{self.what}: {error}; nothing was sent") from None
         return tuple(bound.arguments.values())
 
-    def _with_argument_name(self, error: str) -> str:
-        """Replace the position of an argument by its name, in an error of msgspec, which has it only as text."""
-        position, names = _ARGUMENT_POSITION.search(error), list(self.hints)
-        return error if position is None else _ARGUMENT_POSITION.sub(f" - at `{names[int(position[1])]}", error)
+    def _argument_error(self, error: Exception) -> TypeError:
+        """Return the error for an argument that the codec rejects. msgspec gives only its position, and as text."""
+        problem = without_value(error)
+        if (position := _ARGUMENT_POSITION.search(problem)) is not None:
+            problem = _ARGUMENT_POSITION.sub(f" - at `{list(self.hints)[int(position[1])]}", problem)
+        return TypeError(f"{self.what}: {problem}; nothing was sent")
 
 
 def _checking(decode: Callable[[bytes], Sequence[Any]], hint: Any) -> Callable[[bytes], Sequence[Any]]:

@@ -11,6 +11,7 @@ import dataclasses
 from collections.abc import Awaitable, Coroutine
 from typing import Any, Final
 
+from ..._binding._codec._composite_decoding import without_value
 from ..._binding._errors import ConfigError, ProposalTimeoutError, UnreadableValueError
 from ..._binding._memory import UNCHECKED_BYTES, check_read
 from ..._binding._runtime._deadline import Deadline
@@ -231,7 +232,8 @@ class Attempt:
             unreadable.outcome = None  # its command does not become a step
             raise
         except ValueError as wrong:
-            raise TypeError(f"{signature.what} returned a type that this class does not declare: {wrong}") from None
+            problem = without_value(wrong)
+            raise TypeError(f"{signature.what} returned a type that this class does not declare: {problem}") from None
 
     async def _fetch(self, call: EncodedCall, step_count: int) -> Answer:
         """Fetch the answer to a call that depends on `step_count` steps, together with the expected calls."""

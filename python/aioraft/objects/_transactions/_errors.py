@@ -9,6 +9,7 @@ from ..._binding._errors import (
     ProposalTimeoutError,
     ProposalTooLargeError,
     UnreadableValueError,
+    exception_for_log,
 )
 from ..._binding._runtime._deadline import Deadline
 
@@ -26,7 +27,9 @@ class TransactionErrors:
             return cause
         if isinstance(cause, NotCommittedError | UnreadableValueError):
             return cause
-        error = NotCommittedError(f"a command of the transaction raised {cause!r}; nothing was written")
+        error = NotCommittedError(
+            f"a command of the transaction raised {exception_for_log(cause)}; nothing was written"
+        )
         error.__cause__ = cause
         return error
 

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from ..._binding._codec._composite_decoding import native_decoder
 from ..._binding._codec._type_hints import msgspec
 from ..._binding._codec._values import encoder
-from ..._binding._errors import ConfigError, safe_repr
+from ..._binding._errors import ConfigError, describe_type, safe_repr
 from ._registry import Declaration
 from ._transactions import ReadRequest
 
@@ -209,7 +209,8 @@ def decode_object_query(data: bytes) -> ObjectQuery:
                 return decode(b"%c%b" % (data[0] - count, data[1 + len(tags) :]))
             except (ValueError, OverflowError):
                 break
-    asked = safe_repr(msgspec().msgpack.decode(data))
+    request = msgspec().msgpack.decode(data)
+    asked = safe_repr(request[:1]) if isinstance(request, list) else describe_type(request)  # the rest has arguments
     raise ConfigError(f"the client asks for {asked}, which needs a newer aioraft: upgrade the nodes")
 
 

@@ -15,7 +15,7 @@ from ...._binding._codec._values import encoder
 from ...._binding._errors import AppliedWithoutResultError, ConfigError, NotCommittedError
 from ...._binding._state_machine import LOCAL_ERRORS
 from ...._binding._wire._entries import RELEASE_LEVEL, epoch_of
-from ...._binding._wire._outcomes import of_error
+from ...._binding._wire._outcomes import of_error, of_replicated_error
 from ...._core import Entry
 from ..._apply_progress import Progress
 from ..._classes._bound_command import Method
@@ -297,7 +297,7 @@ class Ledger:
         except Exception as error:
             # A ready-made command that raises has changed nothing, so its key stays unused. Others may have.
             if key is not None and method.command not in ready_made_methods(method.target.__class__):
-                kept = _if_small(of_error(error)) or of_error(_in_place_of_long(error, entry))
+                kept = _if_small(of_replicated_error(error)) or of_replicated_error(_in_place_of_long(error, entry))
                 self._remember(key, call_digest, Receipt(entry.index, None, kept))
             raise
         if key is not None:
