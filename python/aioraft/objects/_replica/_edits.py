@@ -226,7 +226,10 @@ def _exact_key(key: str | int) -> str | int:
     return str.__str__(key) if isinstance(key, str) else int(key)
 
 
-_ONLY_REFERENCE: Final = _Copy(Table(), [], b"", is_read=True).reference_count()
+@functools.cache
+def _count_of_only_reference() -> int:
+    """Measured at the first use, because making a `Table` imports msgspec."""
+    return _Copy(Table(), [], b"", is_read=True).reference_count()
 
 
 def _has_other_references(copy: _Copy) -> bool:
@@ -236,7 +239,7 @@ def _has_other_references(copy: _Copy) -> bool:
     """
     deriver = copy.table._deriver
     is_origin = deriver is not None and deriver.refers_to(copy.value)
-    return copy.reference_count() > _ONLY_REFERENCE + is_origin
+    return copy.reference_count() > _count_of_only_reference() + is_origin
 
 
 def _parts_of(values: list[Any]) -> Iterator[object]:
