@@ -7,6 +7,7 @@ import datetime
 import math
 import os
 import re
+import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -88,6 +89,16 @@ def wall_time_ns(text: str) -> int:
             f"{text!r} does not end with a time zone offset: give one time, not a range, as in {example}"
         )
     return (instant - datetime.datetime.fromtimestamp(0, datetime.UTC)) // datetime.timedelta(microseconds=1) * 1000
+
+
+def wall_time_or_age_ns(text: str) -> int:
+    """Like `wall_time_ns`, but also take a duration with its unit, which counts back from now."""
+    age = parse_duration(text)
+    if age is not None:
+        return max(0, time.time_ns() - age // datetime.timedelta(microseconds=1) * 1000)
+    if re.fullmatch(r"-?[0-9.]{1,7}[A-Za-z ]*", text):  # too short for a date
+        raise argparse.ArgumentTypeError(f"{text!r} is not a duration such as 5min, with one unit ({UNITS})")
+    return wall_time_ns(text)
 
 
 _WIDTH_MAX: Final = 80

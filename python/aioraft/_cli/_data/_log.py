@@ -18,7 +18,7 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, admin_client_factory, call_cluster, exit_status_of_admin
 from .._logged_sql import LoggedSQL, describe_sql, has_sqlite, sql_in
 from .._output import exact_time, printable, write_lines, write_notice
-from .._parser import wall_time_ns
+from .._parser import wall_time_or_age_ns
 from ._logged_commands import CommandReader, LoggedCommand
 from ._objects import list_contents
 
@@ -54,11 +54,11 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--since",
         metavar="TIME",
-        type=wall_time_ns,
-        help="start time, with a time zone: 2026-03-14T14:05+01:00 (default: the oldest entry)",
+        type=wall_time_or_age_ns,
+        help="start time, as an age or with a time zone: 5min, 2026-03-14T14:05+01:00 (default: the oldest entry)",
     )
     parser.add_argument(
-        "--until", metavar="TIME", type=wall_time_ns, help="end time, in the same format (default: now)"
+        "--until", metavar="TIME", type=wall_time_or_age_ns, help="end time, in the same format (default: now)"
     )
     parser.add_argument("--sql", action="store_true", help="show the SQL of each write to a Database, without values")
     add_node_arguments(parser, timeout=30, json=False)
@@ -68,8 +68,8 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
     # A printed time is rounded up to a microsecond, and its entry is meant too.
-    since_ns: int = 0 if arguments.since is None else arguments.since - 999
-    until_ns: float = arguments.until or math.inf
+    since_ns: int = 0 if arguments.since is None else max(0, arguments.since - 999)
+    until_ns: float = math.inf if arguments.until is None else arguments.until
     if since_ns > until_ns:
         raise CommandError("--since is later than --until", ExitStatus.USAGE)
     if arguments.sql and not has_sqlite():

@@ -2,10 +2,11 @@
 
 import argparse
 import datetime
+import time
 
 import pytest
 
-from aioraft._cli._parser import wall_time_ns
+from aioraft._cli._parser import wall_time_ns, wall_time_or_age_ns
 
 pytestmark = pytest.mark.unit
 
@@ -69,3 +70,21 @@ def test_a_time_that_could_be_misread_is_refused_with_an_example(text):
 def test_the_error_for_a_date_alone_suggests_its_midnight():
     with pytest.raises(argparse.ArgumentTypeError, match="2026-03-14T00:00:00Z"):
         wall_time_ns("2026-03-14")
+
+
+@pytest.mark.parametrize(
+    ("text", "age_s"), [("5min", 300), ("1.5 h", 5400), ("0s", 0), ("2026-03-14T14:00Z", 300), ("20260314T1400Z", 300)]
+)
+def test_a_duration_counts_back_from_now(text, age_s, monkeypatch):
+    monkeypatch.setattr(time, "time_ns", lambda: MOMENT_NS)
+    assert wall_time_or_age_ns(text) == MOMENT_NS - age_s * 10**9
+
+
+def test_a_very_long_duration_ends_in_1970():
+    assert wall_time_or_age_ns("9" * 30 + "d") == 0
+
+
+@pytest.mark.parametrize("text", ["5", "5m", "5 minutes ago", "-5min"])
+def test_the_error_for_a_wrong_duration_names_the_units(text):
+    with pytest.raises(argparse.ArgumentTypeError, match="min, h or d"):
+        wall_time_or_age_ns(text)
