@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import pathlib
+import shutil
 import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -37,9 +38,9 @@ def prepare_state(source: pathlib.Path, state: pathlib.Path, warn: Callable[[str
     Raises `sqlite3.NotSupportedError` if the database cannot be replicated, and OSError or another `sqlite3.Error` if
     it cannot be copied.
     """
+    _copy(source, state)
     with contextlib.closing(sqlite3.connect(state, isolation_level=None)) as db:
         db.execute("PRAGMA synchronous = OFF")
-        _copy(source, db)
         db.execute("PRAGMA journal_mode = OFF").fetchall()
         if db.execute("PRAGMA encoding").fetchall() != [("UTF-8",)]:
             raise sqlite3.NotSupportedError("its text is in UTF-16: convert it with `sqlite3 OLD .dump | sqlite3 NEW`")
@@ -70,8 +71,8 @@ def count_rows(db: sqlite3.Connection) -> dict[str, int]:
     }
 
 
-def _copy(source: pathlib.Path, target: sqlite3.Connection) -> None:
-    """Copy a consistent state of the file `source` into `target`."""
+def _copy(source: pathlib.Path, target: pathlib.Path) -> None:
+    """Copy a consistent state of the file `source` to `target`, and leave the source unchanged."""
     source = source.resolve()
     before = source.stat()
     with source.open("rb") as file:
@@ -82,12 +83,27 @@ def _copy(source: pathlib.Path, target: sqlite3.Connection) -> None:
     # Even a read-only connection would create a WAL and its index, and leave them behind.
     is_closed_wal_database = header.endswith(_WAL_VERSIONS) and not pathlib.Path(f"{source}-wal").exists()
     uri = f"{source.as_uri()}?mode=ro&immutable={is_closed_wal_database:d}"
-    with contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as opened:
-        opened.execute("BEGIN")
-        opened.execute("SELECT count(*) FROM sqlite_master").fetchall()  # pins the state, or fails if it is locked
-        opened.backup(target, pages=4096, progress=lambda _status, _left, _total: None)  # lets Ctrl-C through
-    if is_closed_wal_database and source.stat().st_mtime_ns != before.st_mtime_ns:
+    try:
+        _back_up(uri, target)
+        was_locked = not is_closed_wal_database
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode != sqlite3.SQLITE_READONLY_ROLLBACK:
+            raise
+        # A killed program has left a hot journal. SQLite rolls its transaction back when it opens the copy.
+        shutil.copyfile(f"{source}-journal", f"{target}-journal")
+        shutil.copyfile(source, target)
+        was_locked = False
+    if not was_locked and source.stat().st_mtime_ns != before.st_mtime_ns:
         raise sqlite3.OperationalError("it has changed during the import: stop the program that writes to it")
+
+
+def _back_up(source_uri: str, target: pathlib.Path) -> None:
+    with contextlib.closing(sqlite3.connect(source_uri, uri=True, isolation_level=None)) as source:
+        source.execute("BEGIN")
+        source.execute("SELECT count(*) FROM sqlite_master").fetchall()  # pins the state, or fails if it is locked
+        with contextlib.closing(sqlite3.connect(target, isolation_level=None)) as copy:
+            copy.execute("PRAGMA synchronous = OFF")
+            source.backup(copy, pages=4096, progress=lambda _status, _left, _total: None)  # lets Ctrl-C through
 
 
 def _check(db: sqlite3.Connection, warn: Callable[[str], None]) -> None:
