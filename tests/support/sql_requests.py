@@ -1,20 +1,24 @@
 """Runs SQL on a `Database` that has no node."""
 
+from aioraft._binding._wire._entries import RELEASE_LEVEL
+from aioraft.sqlite import Statement
 from aioraft.sqlite._database._errors import sql_error_in
 from aioraft.sqlite._database._format import decode_answer
 from aioraft.sqlite._database._requests import RequestBuilder, Script
 from tests.support.databases import entries_of
 
 
-def write(machine, sql, *all_parameters):
-    """Apply a script, or one statement with parameters. Return the last statement's result."""
+def write(machine, sql, *all_parameters, level=RELEASE_LEVEL):
+    """Apply a script, a list as a batch, or one statement with parameters. Return the last statement's result."""
+    if isinstance(sql, list):
+        return _apply(machine, RequestBuilder(is_write=True).add_all(map(Statement, sql)), level)
     if all_parameters:
-        return _apply(machine, RequestBuilder(is_write=True).add(sql, all_parameters))
-    return _apply(machine, Script.parse(sql).as_write())
+        return _apply(machine, RequestBuilder(is_write=True).add(sql, all_parameters), level)
+    return _apply(machine, Script.parse(sql).as_write(), level)
 
 
-def _apply(machine, request):
-    [outcome] = machine.apply_batch(entries_of([request.encode()]))
+def _apply(machine, request, level):
+    [outcome] = machine.apply_batch(entries_of([request.encode()], level=level))
     if isinstance(outcome, Exception):
         raise sql_error_in(outcome).for_caller()
     return decode_answer(outcome)[-1]

@@ -86,7 +86,7 @@ def migrations(generator, count):
             yield sql, error
         else:
             [migration] = loaded.migrations
-            yield sql, (migration.digest, migration.command)
+            yield sql, (migration.digest, getattr(migration, "former_command", None) or migration.command)
 
 
 def state_machine_commands(generator, count):

@@ -23,6 +23,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeVar, cast
 
 from .._binding._runtime._sqlite_fork_gate import fork_gate
+from ._added_constraints import AddedConstraint
 from ._blob_error_recording import RecordingBlob
 from ._callback_exceptions import RecordingConnection
 from ._deterministic_functions import DeterministicFunctions
@@ -104,6 +105,10 @@ class NeedsThread(Exception):
         """Whether a statement was stopped half-way."""
         self.position = 0
         """The entry's position in its step."""
+
+
+class NeedsForeignKeys(Exception):
+    """An entry that began with foreign keys off is rolled back, and runs again with them on (rule E32)."""
 
 
 def internal_statement(sql: str) -> str:
@@ -491,6 +496,7 @@ class Writer(_Connection, RecordingConnection):
         "errors",
         "functions",
         "has_changed_schema",
+        "has_release_level",
         "is_checking",
         "must_be_quick",
         "must_commit",
@@ -525,6 +531,8 @@ class Writer(_Connection, RecordingConnection):
         """Set if the command has made a change that must be undone, even if its code catches this error."""
         self.has_changed_schema = False
         """Set by a checked CREATE, ALTER or DROP, and cleared when the next batch of commands begins."""
+        self.has_release_level = False
+        """Whether the current entry has `RELEASE_LEVEL`, and so follows the rules that 0.6.0 lacks (rule R2)."""
         self.schema_epoch = 0
         """Increases after each transaction or restore that may have changed the schema."""
         self.current_sql = ""
@@ -620,6 +628,25 @@ class Writer(_Connection, RecordingConnection):
             # The entry's transaction checks this list, so the entry moves to a thread even if the error is caught.
             self.callback_errors.append(error)
             raise error
+
+    def require_foreign_keys(self) -> NoReturn:
+        """Raise `NeedsForeignKeys`. Only an entry that runs with foreign keys off may call this."""
+        error = NeedsForeignKeys()
+        self.callback_errors.append(error)
+        raise error
+
+    @contextlib.contextmanager
+    def also_authorizing(self, authorize: Callable[[int, str, str], int]) -> Generator[None]:
+        """Pass each allowed action and its two arguments to `authorize`. Cached statements are compiled again."""
+
+        def authorize_twice(action: int, first: str | None, second: str | None, *context: str | None) -> int:
+            return self._authorize(action, first, second, *context) or authorize(action, first or "", second or "")
+
+        self.set_authorizer(authorize_twice)
+        try:
+            yield
+        finally:
+            self.set_authorizer(self._authorize)
 
     def is_leaving_loop(self) -> bool:
         """Whether the current entry is going to run again in a thread."""
@@ -738,6 +765,13 @@ class _InternalCursor(sqlite3.Cursor):
         return self
 
 
+def _check_added_constraint(writer: Writer, sql: str) -> None:
+    """Raise `sqlite3.NotSupportedError` if the statement adds a constraint on which the nodes could disagree."""
+    constraint = AddedConstraint.of(sql)
+    if constraint is not None and (reason := constraint.why_refused_for_rows(writer)) is not None:
+        raise sqlite3.NotSupportedError(reason)
+
+
 def _record_fetch_error(cursor: _CheckedCursor, error: Exception) -> None:
     """Add an error to `Writer.errors` that a command's statement has raised at a later row, after `execute`."""
     if cursor.connection.is_checking and cursor.connection.refusal is None:
@@ -802,6 +836,8 @@ class _CheckedCursor(sqlite3.Cursor):
         if not is_plain(sql):
             if (reason := why_refused(sql)) is not None:
                 raise sqlite3.NotSupportedError(reason)
+            if writer.has_release_level and changes_schema(sql):
+                _check_added_constraint(writer, sql)
             writer.has_changed_schema |= changes_schema(sql)
         writer.refusal = None
         writer.current_sql = sql

@@ -23,8 +23,9 @@ from .._binding._errors import FailedAfterCommit
 from .._binding._runtime import runtime
 from .._binding._shortages import retry_or_raise, run_retryable
 from .._binding._state_machine import fault_check
+from .._binding._wire._entries import RELEASE_LEVEL
 from .._core import TrackedEntries, copy_result_in_batch
-from ._connections import InterruptedWrite, NeedsThread, Writer, internal_statement
+from ._connections import InterruptedWrite, NeedsForeignKeys, NeedsThread, Writer, internal_statement
 from ._integrity import primary_code
 from ._readers import Readers
 from ._sql_normalization import drops_table
@@ -49,7 +50,7 @@ _LOCAL_CODES: Final = frozenset(
 )
 """These add to those of `StateMachine.is_fault`: no statement that the writer accepts can cause them on every node."""
 
-_LOCAL_ERRORS: Final = (MemoryError, InterruptedWrite, NeedsThread)
+_LOCAL_ERRORS: Final = (MemoryError, InterruptedWrite, NeedsThread, NeedsForeignKeys)
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
@@ -63,7 +64,7 @@ class Isolation(enum.IntEnum):
     """The command has its own transaction. Virtual tables keep settings and statements in the connection, which a
     restarted node lacks. A command that can outdate those begins and ends without them."""
     WITHOUT_FOREIGN_KEYS = 2
-    """Like `ALONE`, with foreign keys turned off. The command must check the foreign keys itself."""
+    """Like `ALONE`, with foreign keys off until `require_foreign_keys`. The command must check them itself."""
 
 
 class _Full(Exception):
@@ -159,11 +160,17 @@ class Transactions:
         if self._writer.must_be_quick:  # a schema change, such as DROP TABLE, may call no progress handler
             raise NeedsThread
 
-        def attempt() -> list[object]:
+        def apply_with(foreign_keys: str) -> list[object]:
             """Apply the entry once. The pragma comes first, because SQLite ignores it inside a transaction."""
             self.forget_schema()
-            with self._pragma_set("foreign_keys", "ON" if isolation is Isolation.ALONE else "OFF", afterwards="ON"):
+            with self._pragma_set("foreign_keys", foreign_keys, afterwards="ON"):
                 return self._apply([entry])
+
+        def attempt() -> list[object]:
+            if isolation is Isolation.WITHOUT_FOREIGN_KEYS:
+                with contextlib.suppress(NeedsForeignKeys):
+                    return apply_with("OFF")
+            return apply_with("ON")
 
         outcomes = run_retryable(attempt)
         try:
@@ -395,6 +402,7 @@ class Transactions:
 
     def _begin_entry(self, entry: Entry) -> None:
         """Store the entry's position in its transaction, and make its time the 'now' of SQL."""
+        self._writer.has_release_level = entry._level >= RELEASE_LEVEL
         self._writer.run_internal(_STORE_POSITION, (entry.index, entry.term))
         self._writer.functions.set_date(entry.wall_time or 0.0)
 

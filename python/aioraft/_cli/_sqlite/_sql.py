@@ -10,16 +10,17 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final, TypedDict
 
-from aioraft._binding._errors import AppliedWithoutResultError, RaftError
+from aioraft._binding._errors import AppliedWithoutResultError, ConfigError, RaftError
 from aioraft.objects._codec._json import to_json
 from aioraft.sqlite import Result, Statement, connect
-from aioraft.sqlite._database._migrations import decode_script
+from aioraft.sqlite._database._migration_history import record_imported
+from aioraft.sqlite._database._migrations import Plan, decode_script, load_migrations
 from aioraft.sqlite._database._requests import RequestBuilder, Script
 from aioraft.sqlite._database._values import Row
 
 from .._client import add_client_arguments, client_config, connect_client, exit_status_of
 from .._command import CommandError, ExitStatus, Subcommand
-from .._output import columns, plural, write_lines, write_result
+from .._output import columns, plural, printable, write_lines, write_result
 from .._temp_files_and_progress import PIPE, display_name
 
 _CELL_CHARS_MAX: Final = 1000
@@ -36,9 +37,21 @@ class StatementResult(TypedDict):
     """The rowid of the last row that it has inserted."""
 
 
+class RecordedMigrations(TypedDict):
+    """The result of `aioraft sql --record-migrations`."""
+
+    recorded: list[str]
+    """The names of the migrations, which will not run."""
+
+
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("sql", metavar="SQL", nargs="?", help="one statement or several")
     parser.add_argument("--file", metavar="FILE", help="read the SQL from this file; - for standard input")
+    parser.add_argument(
+        "--record-migrations",
+        metavar="DIR",
+        help="instead of running SQL, record the migrations of this directory that another tool has run",
+    )
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--write", action="store_true", help="allow statements that change the database")
     mode.add_argument("--stale", action="store_true", help="stale read from one node's replica; needs no quorum")
@@ -47,6 +60,8 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.record_migrations is not None:
+        return _record_migrations(arguments)
     try:
         script = Script.parse(_read_sql(arguments))
         if not script.statements:
@@ -64,6 +79,30 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
         write_result(arguments, {"results": list(map(_as_json, results))})
     else:
         write_lines(_as_text(script, results))
+    return ExitStatus.OK
+
+
+def _record_migrations(arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.sql is not None or arguments.file is not None:
+        raise CommandError("--record-migrations takes no SQL", ExitStatus.USAGE)
+    if not arguments.write:
+        raise CommandError("--record-migrations changes the database: add --write", ExitStatus.REFUSED)
+
+    async def record(plan: Plan) -> list[str]:
+        async with connect_client(arguments, client_config(arguments), arguments.timeout, is_stale=False) as client:
+            async with asyncio.timeout(arguments.timeout):
+                return await record_imported(client, plan)
+
+    try:
+        names = asyncio.run(record(load_migrations(arguments.record_migrations)))
+    except (ConfigError, sqlite3.Error) as error:
+        raise CommandError(str(error), ExitStatus.REFUSED) from error
+    except RaftError as error:
+        raise CommandError(str(error), exit_status_of(error)) from error
+    except TimeoutError as error:
+        raise CommandError("the command has timed out: run it again", ExitStatus.UNKNOWN) from error
+    summary = f"recorded {plural(len(names), 'migration')} that another tool has run"
+    write_result(arguments, RecordedMigrations(recorded=names), summary, *map(printable, names))
     return ExitStatus.OK
 
 
@@ -128,6 +167,8 @@ Runs a statement or a script against a cluster whose state machine is aioraft.sq
 Reads are linearizable unless you give --stale.
 
 It changes the database only with --write. A script is then one log entry: all its statements take effect, or none.
+
+After `aioraft import-sqlite`, --record-migrations marks the migrations in another tool's history table as run.
 """,
         add_arguments=_add_arguments,
         run=_run,

@@ -13,6 +13,7 @@ new version of `Database`.
 
 from __future__ import annotations
 
+import enum
 import sqlite3
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
@@ -67,6 +68,25 @@ VALUE_TYPES: Final = frozenset({type(None), int, float, str, bytes})
 
 Bindings: TypeAlias = list[Any] | dict[str, Any]
 """The parameters for one execution of a statement."""
+
+
+class Enforcement(enum.Enum):
+    """How foreign keys treat the statements of a write with `Isolation.WITHOUT_FOREIGN_KEYS` (rule E32).
+
+    It is `OFF` until a step begins with one of these comments. Entries below `RELEASE_LEVEL` ignore them.
+    """
+
+    OFF = "/* aioraft: foreign keys off */"
+    DEFERRED = "/* aioraft: foreign keys deferred */"
+    """Cascades run, and violations count only at the end of the write."""
+    ON = "/* aioraft: foreign keys on */"
+    BEFORE_DROP = "/* aioraft: foreign keys off for this table */"
+    """For a DELETE that empties a table before it is dropped: `OFF` for that table, and `DEFERRED` for its triggers."""
+
+    @classmethod
+    def of(cls, sql: str) -> Enforcement | None:
+        """Return the member whose comment begins this SQL, if any."""
+        return next((member for member in cls if sql.startswith(member.value)), None)
 
 
 class Step(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):

@@ -16,6 +16,7 @@ from .._transactions import Isolation
 from ._customization import AdapterRegistered, reject_adapters, tuning_only
 from ._errors import ConstraintViolation, SQLError
 from ._execution import Writes, run_reads
+from ._foreign_keys import run_and_check_keys
 from ._format import (
     BACKOFF_TABLE,
     ISOLATION_OFFSET,
@@ -51,11 +52,6 @@ _MEMORY_ADVICE: Final = (
     "Look for a json_group_array() or json_group_object() that exceeds 16 MiB. SQLite also reports a lack of memory "
     "for a NULL argument of snippet() in a view, a trigger or CREATE TABLE AS"
 )
-
-_MISSING_PARENTS: Final = """
-    SELECT child.name, key."table" FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key
-    WHERE child.type = 'table' AND lower(key."table") NOT IN (SELECT lower(name) FROM sqlite_master)
-"""
 
 
 class Database(
@@ -188,29 +184,10 @@ class Database(
 
 
 def _write(writes: Writes, request: Request, command: bytes, times_s: list[float]) -> list[Table]:
-    """Run the steps of a write. If it runs with foreign keys off, check them at its end. Raises `SQLError`."""
+    """Run the steps of a write. If it begins with foreign keys off, check them at its end. Raises `SQLError`."""
     if command[ISOLATION_OFFSET] != _WITHOUT_FOREIGN_KEYS:
         return writes.run(request.steps, times_s)
-    writer = writes.writer
-    try:
-        already_missing = {parent for _, parent in writer.execute(_MISSING_PARENTS)}
-        tables = writes.run(request.steps, times_s)
-        for child, parent in sorted(writer.execute(_MISSING_PARENTS)):
-            if parent not in already_missing:
-                raise sqlite3.IntegrityError(
-                    f"{child} has a foreign key to {parent}, which would not exist. To rebuild a table, create the new "
-                    "one, copy the rows, drop the old one, and then rename the new one"
-                )
-        orphan = writer.execute("PRAGMA foreign_key_check").fetchone()
-        if orphan is not None:
-            child, _, parent, *_ = orphan
-            raise sqlite3.IntegrityError(
-                f"FOREIGN KEY constraint failed: a row of {child} would have no parent in {parent}. Deletions "
-                "do not cascade in a script that drops a table, or turns foreign keys off"
-            )
-    except sqlite3.Error as error:
-        raise SQLError.of(error) from error
-    return tables
+    return run_and_check_keys(writes, request.steps, times_s)
 
 
 def _migrate(

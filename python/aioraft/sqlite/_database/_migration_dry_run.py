@@ -67,13 +67,23 @@ class _ScratchDatabase:
                     machine.close_folder()
 
     def _apply_all(self, machine: Database) -> tuple[Migration, SQLError] | None:
-        database = machine._aioraft_database()
         for index, migration in enumerate(self._migrations, 1):
-            entry = Entry(index, 1, migration.command, wall_time=runtime.wall_ns() / 1e9)
-            write = self._write = database.begin_slow_write(entry)
-            if self._is_interrupted:
-                write.interrupt()
-            write.run(write.allow_commit)
-            if isinstance(outcome := database.finish_slow_write(), Exception):
-                return migration, sql_error_in(outcome) or SQLError("DatabaseError", str(outcome))
+            failure = self._apply(machine, index, migration.command)
+            if failure is None:
+                continue
+            # As in the cluster, a new database falls back to the former command.
+            if migration.former_command is None or self._apply(machine, index, migration.former_command) is not None:
+                return migration, failure
+        return None
+
+    def _apply(self, machine: Database, index: int, command: bytes) -> SQLError | None:
+        """Apply one command, and return its error, if any."""
+        database = machine._aioraft_database()
+        entry = Entry(index, 1, command, wall_time=runtime.wall_ns() / 1e9)
+        write = self._write = database.begin_slow_write(entry)
+        if self._is_interrupted:
+            write.interrupt()
+        write.run(write.allow_commit)
+        if isinstance(outcome := database.finish_slow_write(), Exception):
+            return sql_error_in(outcome) or SQLError("DatabaseError", str(outcome))
         return None

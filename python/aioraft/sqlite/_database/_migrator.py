@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import collections
+import contextlib
 import copy
 import hashlib
 import logging
@@ -24,28 +25,24 @@ from ..._binding._cluster._public_errors import public_text
 from ..._binding._errors import (
     AppliedWithoutResultError,
     ApplyError,
-    ConfigError,
     NotCommittedError,
     Outcome,
     OutcomeUnknownError,
     ProposalTimeoutError,
     RaftError,
     ReadTimeoutError,
-    RemoteError,
 )
 from ..._binding._runtime import runtime
 from ..._binding._runtime._futures import ignore_failure
 from ..._binding._runtime._tasks import start_task
 from ..._binding._runtime._transaction_context import independent_calls
 from ._errors import MigrationError, SQLError, sql_error_in
-from ._format import MARKER_LEVEL, decode_answer, marked
+from ._format import MARKER_LEVEL, marked
 from ._migration_backoff import read_backoff, store_backoff
 from ._migration_dry_run import dry_run
+from ._migration_history import has_rows, read_applied, reject_imported
 from ._migration_timeout import MigrationTimeout
-from ._migrations import Migration, Plan
-from ._requests import RequestBuilder
-
-_LIST_APPLIED: Final = RequestBuilder(is_write=False).add("SELECT name, digest FROM aioraft_migration", [()]).encode()
+from ._migrations import PROGRAM_REMEDY, Migration, Plan, RejectedMigrationsError
 
 _RECHECK_S: Final = 1.0
 """How long a failure is reported without checking whether another process has run the migration."""
@@ -56,6 +53,9 @@ _PROBE_S: Final = 0.5
 """How long a readiness probe waits for the migrations."""
 
 _MEMBERS_POLL_S: Final = 0.1
+
+_OVERTAKING_S: Final = 1.0
+"""How long another process that is running the migrations may take to propose its next one."""
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
@@ -202,12 +202,10 @@ class Migrator:
         self._recheck_at_s = -math.inf
         try:
             # The stale read lets a restarted process serve other stale reads without a quorum.
-            applied = await self._read_applied(stale=True)
+            applied = await read_applied(self._node, stale=True)
             if not self._plan.is_complete(applied):
-                applied = await self._read_applied(stale=False)
-            while (migration := self._plan.first_pending(applied)) is not None:
-                await (self._run(migration) if applied else self._run_first(migration))
-                applied = await self._read_applied(stale=False)
+                applied = await read_applied(self._node)
+            await self._run_pending(applied)
         except MigrationError as error:
             if str(error) != str(self._failure):
                 _log.error("this process cannot use the database: %r", str(error))
@@ -218,6 +216,53 @@ class Migrator:
             self.is_deferred = False
         self._recheck_at_s = math.inf
         self._warn_of_defects()
+
+    async def _run_pending(self, applied: dict[str, str]) -> None:
+        """Run the migrations that are not in `applied`. The database is *new* if it has no rows before the first."""
+        plan = self._plan
+        is_new = False
+        if not plan.is_complete(applied):
+            await reject_imported(self._node, plan, applied)
+            is_new = plan.depends_on_rows(applied) and not await has_rows(self._node)
+        while (migration := plan.first_pending(applied)) is not None:
+            if is_new:
+                await self._run_on_new_database(migration, applied)
+            else:
+                await self._run_on_rows(migration, applied)
+            applied = await read_applied(self._node)
+
+    async def _run_on_new_database(self, migration: Migration, applied: dict[str, str]) -> None:
+        """Make an attempt. If it fails, try the former command: a history that has run on 0.6.0 cannot be edited."""
+        if not applied:
+            await self._wait_for_members()  # its dry run has a fallback of its own
+        try:
+            await (self._run(migration) if applied else self._run_first(migration))
+        except MigrationError as error:
+            if migration.former_command is None:
+                raise
+            with contextlib.suppress(MigrationError):
+                await self._run(migration._replace(command=migration.former_command))
+            if migration.name not in await read_applied(self._node):
+                raise
+            _log.warning(
+                "%r. This database was empty, so the migration has now run with foreign keys off, and without "
+                "cascades. If that is intended, begin it with PRAGMA foreign_keys=OFF",
+                str(error),
+            )
+
+    async def _run_on_rows(self, migration: Migration, applied: dict[str, str]) -> None:
+        """Make an attempt, unless a program would be skipped."""
+        try:
+            self._plan.reject_programs(applied)
+            await (self._run(migration) if applied else self._run_first(migration))
+        except MigrationError as error:
+            is_due_to_rows = isinstance(error, RejectedMigrationsError) or migration.former_command is not None
+            if not is_due_to_rows or self._failure is not None:
+                raise
+            # The rows may come from the first migrations of another process, which knows that the database is new.
+            await asyncio.sleep(_OVERTAKING_S)
+            if await read_applied(self._node) == applied:
+                raise
 
     async def _run_first(self, migration: Migration) -> None:
         """Make an attempt at the first migration, which may be the first command of a newly added `Database`."""
@@ -257,10 +302,7 @@ class Migrator:
         """Log each program that does not run. This precedes the migrations, because one may fail for that reason."""
         for path in self._plan.skipped_programs:
             _log.warning(
-                "%r in the migration directory is skipped, because it is not plain SQL. If it migrates data, replace "
-                "it with a new SQL migration. Otherwise move it out of the directory: see "
-                "docs/reference/database.md#migration-directories",
-                path,
+                "%r in the migration directory is skipped, because it is not plain SQL: %s", path, PROGRAM_REMEDY
             )
 
     def _warn_of_defects(self) -> None:
@@ -274,22 +316,6 @@ class Migrator:
                 "migrations: see docs/reference/database.md#migration-directories",
                 defect.problem,
             )
-
-    async def _read_applied(self, *, stale: bool) -> dict[str, str]:
-        """Return the digests of the migrations that have run, by name.
-
-        This is called even without migrations, because it keeps SQL out of the log of another state machine.
-        """
-        try:
-            [applied] = decode_answer(await self._node.query(_LIST_APPLIED, stale=stale, timeout=None))
-        except Exception as error:
-            # An error of the cluster, such as a closed node, passes. Any other comes from a foreign state machine.
-            if isinstance(error, RaftError) and not isinstance(error, RemoteError | ConfigError):
-                raise
-            raise ConfigError(
-                "the nodes do not accept SQL: start them with state_machine=aioraft.sqlite.Database"
-            ) from error
-        return dict(applied.rows)
 
     async def _run(self, migration: Migration) -> None:
         """Make the next attempt. Its idempotency key merges it with those of all other processes."""

@@ -13,25 +13,24 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 
 from ..._binding._errors import describe_type
-from .._sql_normalization import normalised, parse_pragma
+from .._added_constraints import AddedConstraint
+from .._sql_normalization import parse_pragma
 from .._transactions import Isolation
+from ._dumps import SCHEMA_TABLES, creates_counters, creates_statistics, enforcement_of_dump, inserts_statistics
 from ._errors import note_row
-from ._format import Bindings, Request, Step, encode_request
-from ._statement_analysis import ALLOW_RECURSION, Analysis, analyze, statements_in
+from ._format import Bindings, Enforcement, Request, Step, encode_request
+from ._statement_analysis import ALLOW_RECURSION, ROW_CHANGES, Analysis, analyze, statements_in
 from ._values import Statement
 
 _INTEGERS: Final = range(-(2**63), 2**63)
 _UNCHANGED_TYPES: Final = frozenset({type(None), str, bytes})
 
-_DEFERRING_PRAGMAS: Final = {
-    "foreign_keys": ("0", "off", "no", "false"),
-    "defer_foreign_keys": ("1", "on", "yes", "true"),
-}
-"""The values with which each pragma suspends the checks of foreign keys."""
+_TRUE_VALUES: Final = ("1", "on", "yes", "true")
+_FALSE_VALUES: Final = ("0", "off", "no", "false")
+"""How a pragma's value can be spelled."""
 
-_SCHEMA_TABLES: Final = frozenset({"sqlite_master", "sqlite_schema"})
-_CREATE_COUNTERS: Final = normalised("CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)")
-"""Recent shells dump this, under `writable_schema`. The dump's AUTOINCREMENT tables have already created that table."""
+_WITHOUT_FOREIGN_KEYS: Final = Isolation.WITHOUT_FOREIGN_KEYS
+"""Python 3.11 is slow to look up the member of an enum."""
 
 
 class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
@@ -40,6 +39,10 @@ class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
     is_write: bool
     isolation: Isolation = Isolation.BATCHED
     steps: list[Step] = []
+    comments: Mapping[int, Enforcement] | None = None
+    """The result of `_enforcement_comments` for a script. `encode` computes that of a batch."""
+    migration: tuple[str, str] | None = None
+    """The name and digest under which to record the write."""
 
     def add(
         self, sql: str, all_parameters: Iterable[object], expect: int | None = None, *, recursive: bool = False
@@ -65,6 +68,9 @@ class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
         # A statement such as a schema change needs its own transaction. The strictest need holds for the request.
         if statement.isolation:
             self.isolation = max(self.isolation, statement.isolation)
+            # A database may have run this migration already, so only the nodes reject it.
+            if self.migration is None:
+                _check_added_constraint(statement)
         step = Step(statement.sql, [], expect)
         for given in all_parameters:
             try:
@@ -86,14 +92,26 @@ class RequestBuilder(msgspec.Struct, kw_only=True, gc=False):
             self.add(statement.sql, [statement.parameters], statement.expect, recursive=statement.recursive)
         return self
 
-    def encode(self, migration: tuple[str, str] | None = None) -> bytes:
-        """Return the command or query. `migration` is the name and digest under which to record it."""
+    def encode(self) -> bytes:
+        """Return the command or query."""
+        steps = self._commented_steps() if self.isolation is _WITHOUT_FOREIGN_KEYS else self.steps
         try:
-            return encode_request(Request(self.steps, migration), self.isolation)
+            return encode_request(Request(steps, self.migration), self.isolation)
         except UnicodeEncodeError as cause:
             error = sqlite3.DataError("a parameter has a lone surrogate, which is not valid text: pass bytes")
             self._note_row_with_text(error, cause.object)
             raise error from None
+
+    def _commented_steps(self) -> list[Step]:
+        """Return the steps, with the comments that tell the nodes where foreign keys are enforced."""
+        comments = self.comments
+        if comments is None:
+            statements = [analyze(step.sql) for step in self.steps]
+            comments = _enforcement_comments(statements, [Enforcement.ON] * len(statements))
+        steps = self.steps.copy()
+        for position, enforcement in comments.items():
+            steps[position] = msgspec.structs.replace(steps[position], sql=enforcement.value + steps[position].sql)
+        return steps
 
     def _note_row_with_text(self, error: sqlite3.Error, text: str) -> None:
         """Add a note to `error` that names the first row of parameters that contains `text`."""
@@ -109,50 +127,129 @@ class Script(NamedTuple):
     """The statements of a migration, or of `aioraft sql`."""
 
     statements: list[Analysis]
+    enforcements: list[Enforcement]
+    """What the script's pragmas say about foreign keys, for each statement."""
     suspends_foreign_keys: bool
+    """Whether a pragma turns them off, or defers them."""
+    has_transaction: bool
     is_read: bool
 
     @classmethod
     def parse(cls, text: str) -> Script:
         """Split a script into its statements, and check each. Raises `sqlite3.Error`.
 
-        A script is atomic anyway, so the BEGIN, COMMIT and pragmas of a dump or a table's rebuild are left out.
+        A script is atomic anyway, so the BEGIN, COMMIT and pragmas of a dump or a table's rebuild are left out. So are
+        a dump's statistics, which the nodes could never update.
         """
-        kept: list[Analysis] = []
-        suspends_foreign_keys = False
+        kept: list[tuple[Analysis, Enforcement]] = []
+        pragmas = _ForeignKeyPragmas()
+        has_transaction = False
         is_in_transaction = False
         has_writable_schema = False
+        has_statistics = False
         for statement in map(analyze, statements_in(text)):
             pragma, value = _pragma_in(statement)
             if statement.verb in ("BEGIN", "COMMIT", "END"):
+                has_transaction = True
                 is_in_transaction = statement.verb == "BEGIN"
             elif pragma == "writable_schema" and value is not None:
                 has_writable_schema = True
-            elif has_writable_schema and not _SCHEMA_TABLES.isdisjoint(statement.written_tables):
+            elif has_writable_schema and not SCHEMA_TABLES.isdisjoint(statement.written_tables):
                 raise sqlite3.NotSupportedError(
                     "a script cannot write to sqlite_schema. For a dump with virtual tables, use `aioraft "
                     "import-sqlite`; to change a table, rebuild it"
                 )
-            elif statement.verb == "CREATE" and normalised(statement.sql) == _CREATE_COUNTERS:
+            elif creates_statistics(statement):
+                has_statistics = True
+            elif creates_counters(statement) or (has_statistics and inserts_statistics(statement)):
                 continue
-            elif pragma in _DEFERRING_PRAGMAS and value is not None:
-                suspends_foreign_keys |= value in _DEFERRING_PRAGMAS[pragma]
+            elif pragma in ("foreign_keys", "defer_foreign_keys") and value is not None:
+                pragmas.assign(pragma, value)
             else:
-                kept.append(statement)
+                kept.append((statement, pragmas.enforcement))
         if is_in_transaction:
             raise sqlite3.ProgrammingError("the script has a BEGIN without a COMMIT: it is incomplete, or rolls back")
-        is_read = all(statement.is_read for statement in kept)
+        is_read = all(statement.is_read for statement, _ in kept)
         if not is_read:  # a write cannot commit with a broken foreign key
-            kept = [statement for statement in kept if _pragma_in(statement)[0] != "foreign_key_check"]
-        return cls(kept, suspends_foreign_keys, is_read)
+            kept = [pair for pair in kept if _pragma_in(pair[0])[0] != "foreign_key_check"]
+        statements = [statement for statement, _ in kept]
+        enforcements = [enforcement for _, enforcement in kept]
+        return cls(statements, enforcements, pragmas.have_suspended, has_transaction, is_read)
 
-    def as_write(self) -> RequestBuilder:
-        """Return the request that runs all statements as one write, with foreign keys off if the script says so."""
-        isolation = Isolation.WITHOUT_FOREIGN_KEYS if self.suspends_foreign_keys else Isolation.BATCHED
-        request = RequestBuilder(is_write=True, isolation=isolation)
+    def as_write(self, migration: tuple[str, str] | None = None) -> RequestBuilder:
+        """Return the request that runs all statements as one write. `migration` is its name and digest."""
+        request = self.as_former_write(migration)
+        enforcements = self.enforcements
+        may_be_dump = self.has_transaction and not self.suspends_foreign_keys
+        if may_be_dump and (enforcement := enforcement_of_dump(self.statements)) is not None:
+            request.isolation = _WITHOUT_FOREIGN_KEYS
+            enforcements = [enforcement] * len(self.statements)
+        request.comments = _enforcement_comments(self.statements, enforcements)
+        return request
+
+    def as_former_write(self, migration: tuple[str, str] | None) -> RequestBuilder:
+        """Return the request of release 0.6.0, in which a DROP TABLE or a pragma turns foreign keys off throughout."""
+        isolation = _WITHOUT_FOREIGN_KEYS if self.suspends_foreign_keys else Isolation.BATCHED
+        request = RequestBuilder(is_write=True, isolation=isolation, comments={}, migration=migration)
         for statement in self.statements:
             request.add_analyzed(statement, [()], None)
         return request
+
+
+class _ForeignKeyPragmas:
+    """The values that a script has given to `foreign_keys` and `defer_foreign_keys` so far."""
+
+    def __init__(self) -> None:
+        self._is_off = False
+        self._is_deferred = False
+        self.have_suspended = False
+
+    def assign(self, pragma: str, value: str) -> None:
+        if pragma == "foreign_keys":
+            self._is_off = value in _FALSE_VALUES
+        else:
+            self._is_deferred = value in _TRUE_VALUES
+        self.have_suspended |= self._is_off or self._is_deferred
+
+    @property
+    def enforcement(self) -> Enforcement:
+        if self._is_off:
+            return Enforcement.OFF
+        return Enforcement.DEFERRED if self._is_deferred else Enforcement.ON
+
+
+def _enforcement_comments(statements: Sequence[Analysis], wanted: Sequence[Enforcement]) -> dict[int, Enforcement]:
+    """Return a comment for each row change whose enforcement differs from the previous one's, by position."""
+    emptied = _emptied_before_drop(statements)
+    comments: dict[int, Enforcement] = {}
+    current = Enforcement.OFF
+    for position, statement in enumerate(statements):
+        enforcement = wanted[position]
+        if position in emptied and enforcement is not Enforcement.OFF:
+            enforcement = Enforcement.BEFORE_DROP
+        # SQL that was copied from the table of migrations may begin with such a comment already.
+        if statement.verb in ROW_CHANGES and (enforcement is not current or Enforcement.of(statement.sql)):
+            comments[position] = current = enforcement
+    return comments
+
+
+def _emptied_before_drop(statements: Sequence[Analysis]) -> set[int]:
+    """Return the position of each DELETE without WHERE whose table is dropped next. That is part of a rebuild."""
+    positions: set[int] = set()
+    deletions: dict[tuple[str, ...], int | None] = {}
+    for position, statement in enumerate(statements):
+        table = statement.written_tables[:1]
+        if statement.drops_table and (deletion := deletions.get(table)) is not None:
+            positions.add(deletion)
+        deletions[table] = position if statement.may_truncate else None
+    return positions
+
+
+def _check_added_constraint(statement: Analysis) -> None:
+    """Raise `sqlite3.NotSupportedError` for an ADD CONSTRAINT with the current time, even if its table is empty."""
+    constraint = AddedConstraint.of(statement.sql) if statement.verb == "ALTER" else None
+    if constraint is not None and (reason := constraint.why_refused()) is not None:
+        raise sqlite3.NotSupportedError(reason)
 
 
 def _has_merge_command(step: Step) -> bool:

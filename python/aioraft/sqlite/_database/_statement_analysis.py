@@ -74,7 +74,11 @@ class Analysis(msgspec.Struct, frozen=True):
     names_own_column: bool
     """Whether it begins with `INSERT INTO t (t)`, as the commands of a full-text table do."""
     isolation: Isolation
-    """Whether it may share a transaction with other commands, and whether foreign keys are enforced meanwhile."""
+    """Whether it may share a transaction with other commands, and whether that begins with foreign keys off."""
+
+    @property
+    def drops_table(self) -> bool:
+        return self.isolation is Isolation.WITHOUT_FOREIGN_KEYS
 
     def require_read(self) -> None:
         """Raise a `sqlite3.Error` unless the statement may be part of a read."""

@@ -1,5 +1,6 @@
 """`aioraft sql`, `import-sqlite` and `export-sqlite`."""
 
+import asyncio
 import contextlib
 import json
 import os
@@ -14,7 +15,7 @@ from aioraft import _cli
 from aioraft._cli._command import ExitStatus
 from aioraft.sqlite import Database, MigrationError, connect
 from aioraft.testing import Cluster
-from tests.support.databases import ACCOUNTS, Ledger, Statements, numbers, sql
+from tests.support.databases import ACCOUNTS, Ledger, Statements, numbers, sql, write_files
 from tests.support.moments import RETAINING, now, restored_node
 from tests.support.typed import Typed
 
@@ -110,6 +111,44 @@ async def test_a_failed_migration_is_reported_and_retried_in_an_imported_cluster
                     await connect(caller, migrations=migrations).migrate(timeout=10)
         await connect(node).execute("DELETE FROM t")
         await connect(node, migrations=migrations).migrate()
+
+
+@pytest.mark.asyncio
+async def test_one_command_records_the_migrations_that_an_imported_file_has_run(capsys, tmp_path):
+    typed = Typed(capsys)
+    history = "CREATE TABLE schema_migrations (version, dirty); INSERT INTO schema_migrations VALUES (1, 0)"
+    create(tmp_path / "source.db", f"CREATE TABLE t AS SELECT 500 AS x; {history}")
+    files = {"1_cents.up.sql": "UPDATE t SET x = x * 100", "2_fee.up.sql": "UPDATE t SET x = x + 1"}
+    folder = write_files(tmp_path / "migrations", files)
+    await typed("import-sqlite", str(tmp_path / "source.db"), str(tmp_path / "data"))
+    async with restored_node(tmp_path / "data", state_machine=Database) as node:
+        db = connect(node, migrations=folder)
+        with pytest.raises(MigrationError, match=r"golang-migrate.*aioraft sql --write --record-migrations"):
+            await db.migrate()
+        record = "sql", "--node", node.address, "--record-migrations"
+        assert "--write" in await typed(*record, str(folder), status=ExitStatus.REFUSED)
+        await typed(*record, str(folder), "--write", "SELECT 1", status=ExitStatus.USAGE)
+        await typed(*record, str(folder / "missing"), "--write", status=ExitStatus.REFUSED)
+        assert "1_cents.up" in await typed(*record, str(folder), "--write")
+        assert json.loads(await typed(*record, str(folder), "--write", "--json")) == {"recorded": []}
+        await db.migrate()
+        assert await db.fetch("SELECT x FROM t") == [{"x": 501}]
+        at = "--node", node.address, "--cluster", "aioraft.testing"
+        assert await asyncio.to_thread(tool, "log", "--sql", "--since", "5min", *at) == ExitStatus.OK
+        assert "UPDATE t" in capsys.readouterr().out
+        assert await typed("log", "--until", "99999d", "--node", node.address) == ""
+
+
+def test_an_import_rolls_back_a_hot_journal_in_its_copy(capsys, tmp_path):
+    with contextlib.closing(sqlite3.connect(tmp_path / "live.db", isolation_level=None)) as db:
+        db.executescript(f"CREATE TABLE t AS {numbers(500)} SELECT zeroblob(999) FROM n; PRAGMA cache_size = 1")
+        db.executescript("BEGIN; DELETE FROM t WHERE rowid > 1")
+        crashed = {f"crashed.{end}": (tmp_path / f"live.{end}").read_bytes() for end in ("db", "db-journal")}
+    for name, content in crashed.items():
+        (tmp_path / name).write_bytes(content)
+    assert tool("import-sqlite", tmp_path / "crashed.db", tmp_path / "data") == ExitStatus.OK
+    assert "500 rows in 1 table" in capsys.readouterr().out
+    assert {name: (tmp_path / name).read_bytes() for name in crashed} == crashed
 
 
 def test_an_import_includes_the_rows_in_the_wal(capsys, tmp_path):

@@ -38,6 +38,11 @@ def parse(sql):
         Script.parse(sql)
 
 
+def encode(sql):
+    with contextlib.suppress(sqlite3.Error):
+        Script.parse(sql).as_write().encode()
+
+
 def find_clock_index(sql):
     return clock_index_after.__wrapped__((sql,))
 
@@ -64,6 +69,8 @@ CASES = {
     "nested generated columns": (why_refused, "CREATE TABLE t (x", " AS (", "", ")", "date()"),
     "generated columns in a string": (why_refused, "CREATE TABLE t (x DEFAULT '", " AS ( /*", "', y DEFAULT (date()))"),
     "long index": (find_clock_index, "CREATE TABLE t (x); CREATE INDEX i ON t (x) WHERE x IN (", "date(1),", "1)"),
+    "dates in a constraint": (encode, "ALTER TABLE t ADD CHECK (", "date(", "x", ")"),
+    "tables of a dump": (encode, "BEGIN;", "CREATE TABLE t{} (x REFERENCES u{}); INSERT INTO t{} VALUES (1);", "END"),
     "unclosed snippets": (parse, "SELECT ", "snippet("),
     "nested snippets": (parse, "SELECT ", "snippet(a,", "b", ")"),
     "down markers without SQL": (find_down_sections, "SELECT 1;\n", "-- down\n"),

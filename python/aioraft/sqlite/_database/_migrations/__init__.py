@@ -7,11 +7,22 @@
 | `_file_names` | what names say about order, undo scripts and other databases |
 | `_down_sections` | separates a script's up section from its down section |
 | `_undo_detection` | whether SQL undoes other SQL |
+| `_other_tools` | finds the migrations that the history table of another tool lists |
 | `_plan` | compares the migrations with those that a database has run |
 """
 
-from ._directory import decode_script
+from ._directory import PROGRAM_REMEDY, decode_script
 from ._loading import MigrationSource, load_migrations
-from ._plan import Migration, Plan
+from ._other_tools import TOOLS
+from ._plan import Migration, Plan, RejectedMigrationsError
 
-__all__ = ["Migration", "MigrationSource", "Plan", "decode_script", "load_migrations"]
+__all__ = [
+    "PROGRAM_REMEDY",
+    "TOOLS",
+    "Migration",
+    "MigrationSource",
+    "Plan",
+    "RejectedMigrationsError",
+    "decode_script",
+    "load_migrations",
+]

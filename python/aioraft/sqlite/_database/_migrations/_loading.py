@@ -27,9 +27,9 @@ def load_migrations(source: MigrationSource | None) -> Plan:
     if source is None:
         return Plan()
     defects: list[Defect] = []
-    skipped_programs: list[str] = []
+    programs: list[Defect] = []
     if isinstance(source, str | os.PathLike):
-        source, defects, skipped_programs = read_directory(pathlib.Path(expand_path("migrations", os.fspath(source))))
+        source, defects, programs = read_directory(pathlib.Path(expand_path("migrations", os.fspath(source))))
     if not isinstance(source, Mapping):
         raise ConfigError(f"migrations = {safe_repr(source)}: it must be a dict of names and SQL, or a directory")
     migrations: list[Migration] = []
@@ -37,9 +37,9 @@ def load_migrations(source: MigrationSource | None) -> Plan:
         _check_types(name, text)
         # Other tools keep the SQL that reverts a migration in the same script. That part must never run.
         sql = up_section(name, text)
-        migrations.append(_parse(name, sql))
+        migrations.append(_parse(name, sql, text))
         defects += defects_in_script(name, sql)
-    return Plan(tuple(migrations), tuple(defects), tuple(skipped_programs))
+    return Plan(tuple(migrations), tuple(defects), tuple(programs))
 
 
 def _check_types(name: object, text: object) -> None:
@@ -48,14 +48,23 @@ def _check_types(name: object, text: object) -> None:
         raise ConfigError(f'migration {safe_repr(name)}: give a name and SQL, as {{"001_users": "CREATE TABLE ..."}}')
 
 
-def _parse(name: str, sql: str) -> Migration:
+def _parse(name: str, sql: str, text: str) -> Migration:
     """Check a migration's SQL, and return it with the encoded command that runs and records it.
 
     The digest ignores comments and layout. It is stored in the database, to detect a later edit of the SQL.
     """
     try:
-        request = Script.parse(sql).as_write()
+        script = Script.parse(sql)
+        digest = f"{sql_digest(''.join(statement.sql for statement in script.statements)):016x}"
+        command = script.as_write((name, digest)).encode()
+        former_command = script.as_former_write((name, digest)).encode()
     except sqlite3.Error as error:
         raise ConfigError(f"migration {name!r} cannot be run: {error}") from error
-    digest = f"{sql_digest(''.join(step.sql for step in request.steps)):016x}"
-    return Migration(name, digest, request.encode((name, digest)), is_empty=not request.steps)
+    return Migration(
+        name=name,
+        digest=digest,
+        command=command,
+        former_command=None if former_command == command else former_command,
+        is_empty=not script.statements,
+        text=text,
+    )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from ...._binding._errors import ConfigError
@@ -17,7 +17,11 @@ class Migration(NamedTuple):
     """The digest of its SQL, without comments, layout and the case of keywords."""
     command: bytes
     """The encoded request that runs and records it."""
+    former_command: bytes | None
+    """The request of release 0.6.0, if that differs: it runs no cascade. A new database falls back to it."""
     is_empty: bool
+    text: str
+    """The whole script, by which another tool may identify it."""
 
 
 class Defect(NamedTuple):
@@ -47,8 +51,13 @@ class Plan(NamedTuple):
 
     migrations: tuple[Migration, ...] = ()
     defects: tuple[Defect, ...] = ()
-    skipped_programs: tuple[str, ...] = ()
-    """The paths, relative to the directory, of programs that may be data migrations. They only cause a warning."""
+    programs: tuple[Defect, ...] = ()
+    """The programs that may be data migrations. They are no defects for a database without rows."""
+
+    @property
+    def skipped_programs(self) -> tuple[str, ...]:
+        """The paths of the `programs`, relative to the directory."""
+        return tuple(program.name for program in self.programs)
 
     def is_complete(self, applied: Mapping[str, str]) -> bool:
         return all(migration.name in applied for migration in self.migrations)
@@ -59,7 +68,7 @@ class Plan(NamedTuple):
         Migrations that only the database has are no error, so that an older build keeps running.
         """
         if not self.is_complete(applied):
-            self._reject_defects(applied)
+            _reject(self.defects, applied)
         names = {migration.name for migration in self.migrations}
         unknown = {digest: name for name, digest in applied.items() if name not in names}
         pending: Migration | None = None
@@ -86,13 +95,23 @@ class Plan(NamedTuple):
                 )
         return pending
 
-    def _reject_defects(self, applied: Mapping[str, str]) -> None:
-        """Raise `RejectedMigrationsError` unless the database is past all defects."""
-        ahead = [defect for defect in self.defects if applied.keys().isdisjoint(defect.passed_with)]
-        if not ahead:
-            return
-        first = ahead[0]
-        message = f"no pending migration has run, because {first.problem}: {first.remedy}"
-        if len(ahead) > 1:
-            message += f" (the first of {len(ahead)} problems)"
-        raise RejectedMigrationsError(message, first.name)
+    def depends_on_rows(self, applied: Mapping[str, str]) -> bool:
+        """Whether it matters to the pending migrations that the database is new."""
+        pending = (migration for migration in self.migrations if migration.name not in applied)
+        return bool(self.programs) or any(migration.former_command for migration in pending)
+
+    def reject_programs(self, applied: Mapping[str, str]) -> None:
+        """Raise `RejectedMigrationsError` unless the database is past all programs."""
+        _reject(self.programs, applied)
+
+
+def _reject(defects: Sequence[Defect], applied: Mapping[str, str]) -> None:
+    """Raise `RejectedMigrationsError` unless the database is past all these defects."""
+    ahead = [defect for defect in defects if applied.keys().isdisjoint(defect.passed_with)]
+    if not ahead:
+        return
+    first = ahead[0]
+    message = f"no pending migration has run, because {first.problem}: {first.remedy}"
+    if len(ahead) > 1:
+        message += f" (the first of {len(ahead)} problems)"
+    raise RejectedMigrationsError(message, first.name)
