@@ -22,6 +22,7 @@ from typing import Final, TypeAlias
 from msgspec import msgpack
 
 from .._binding._embedded_database import UNREADABLE, Position, RangeDigests
+from .._binding._errors import exception_for_log
 from .._binding._runtime import runtime
 from ._compared_tables import OrderedTable, Tables
 from ._connections import Reader
@@ -172,7 +173,7 @@ class RowScanner:
     def _digest_for_error(self, error: Exception, table: str) -> int | None:
         """Return what stands in for the digest of a table that could not be read, and log that once."""
         is_corrupt = primary_code(error) in _CORRUPTION_CODES
-        problem = f"table {table!r} in {self._path} cannot be read ({error!r})"
+        problem = f"table {table!r} in {self._path} cannot be read ({exception_for_log(error)})"
         if problem not in self._logged_problems:
             self._logged_problems.add(problem)
             if is_corrupt:

@@ -269,3 +269,15 @@ async def test_the_loop_sleeps_only_for_a_thread_that_it_starves(loop_busy_s, th
     ):
         thread._tick(0, 0, 0)
     assert slept_s == sleeps_s
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize(("duration_s", "warning_count"), [(7, 0), (30, 1)])
+async def test_a_client_warns_of_a_slow_write_only_once_its_node_is_stalled(duration_s, warning_count, caplog):
+    async with Cluster(1, Database) as cluster, cluster.connect() as client:
+        db = await migrated(client)
+        with delayed_writes():
+            writing = asyncio.ensure_future(db.execute(TRUNCATE, timeout=None))
+            await asyncio.sleep(duration_s)
+        await writing
+    assert caplog.text.count("is stalled after entry") == warning_count
