@@ -183,3 +183,29 @@ async def test_once_the_gate_is_open_a_joining_node_is_refused_until_it_is_upgra
     await run.kill(JOINER)
     await run.start([JOINER], THIS)
     assert await run(JOINER, "await hits.add()") == 2
+
+
+async def test_cluster_time_works_in_writes_once_the_gate_is_open_and_for_old_clients(run):
+    db = "aioraft.sqlite.connect(calls, migrations={'t': 'CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, at)'})"
+    stamp = f"{db}.execute('INSERT INTO t (at) VALUES (cluster_time())')"
+    age = f"(await {db}.fetch_one('SELECT cluster_time() - max(at) AS age FROM t'))['age']"
+    await run.start_mixed(DATABASE)
+    await run.start(["old"], FORMER, DATABASE)
+    await run.start(["new"], THIS, DATABASE)
+    await run.make_leader(3)
+    for caller in 1, 3:
+        error = await run(caller, f"repr((await asyncio.gather({stamp}, return_exceptions=True))[0])")
+        assert "no such function: cluster_time" in error
+    await run(3, f"(await {db}.execute('INSERT INTO t (at) VALUES (0)')).rowcount")
+    assert await run(1, age) > 0, "the old leader appends its tick"
+    assert await run("new", f"await anext({db}.follow('t'))") == {"id": 1, "at": 0}
+    assert await run("new", f"await {db}.fetch('SELECT id FROM t', stale=True)") == [{"id": 1}]
+    assert max(run.formats()) < 10
+
+    await run.start([3], THIS, DATABASE)
+    for number in NODES:
+        await run(number, "await until(lambda: not calls.status().gate_held_by)")
+    await run("old", f"(await {stamp}).rowcount")
+    await run("old", "await asyncio.sleep(0.5)")
+    assert await run("old", age) > 0.3
+    assert [await run(number, "calls.status().difference") for number in NODES] == [None] * 3

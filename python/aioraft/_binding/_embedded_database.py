@@ -24,6 +24,15 @@ UNFINISHED: Final = _Unfinished.UNFINISHED
 """Stands in for the answer to a query that was interrupted, or has not run."""
 
 
+class ClockNeeded(Exception):
+    """A query that was given no cluster time needs one. The node runs it again, and no caller gets this error."""
+
+    def __init__(self, is_stale: bool) -> None:
+        super().__init__("cluster_time() works only in a query that a node runs")
+        self.is_stale = is_stale
+        """Whether this is a stale read, which must not wait for a quorum."""
+
+
 class PinnedRead(Protocol):
     """A read transaction for one query in a thread. It sees the state as it was when this was created."""
 
@@ -187,10 +196,11 @@ class EmbeddedDatabase(Protocol):
         If that fails, the next entry raises the error.
         """
 
-    def query_until(self, question: bytes, must_stop: Callable[[], bool]) -> object:
+    def query_until(self, question: bytes, must_stop: Callable[[], bool], now_s: float | None = None) -> object:
         """Run a query in the calling thread. Return its answer, or `UNFINISHED` if it was interrupted.
 
         After a few milliseconds, another thread begins to poll `must_stop`, and interrupts the query once that is true.
+        `now_s` is the cluster time of the current state. Without it, the query may raise `ClockNeeded`.
         """
 
     def share_read(self) -> None:
@@ -203,6 +213,6 @@ class EmbeddedDatabase(Protocol):
         """End the read transaction of `share_read`, if there is one."""
         ...
 
-    def pin(self) -> PinnedRead:
-        """Begin a read transaction on the current state, for a query that will run in a thread."""
+    def pin(self, now_s: float | None = None) -> PinnedRead:
+        """Begin a read transaction on the current state, for a query in a thread. `now_s` is as for `query_until`."""
         ...

@@ -583,6 +583,8 @@ class MissedMessagesError(RaftError):
 
     Either messages for that subscriber were dropped, or the position is from another topic, from a removed group, or
     from entries lost in `aioraft recover` or `aioraft restore`.
+
+    `Connection.follow` of `aioraft.sqlite` raises it if the IDs of its table have gone back.
     """
 
 

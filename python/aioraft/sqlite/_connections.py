@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeVar, 
 from .._binding._runtime._sqlite_fork_gate import fork_gate
 from ._blob_error_recording import RecordingBlob
 from ._callback_exceptions import RecordingConnection
+from ._cluster_time import ReadClock
 from ._deterministic_functions import DeterministicFunctions
 from ._refused_sql import TEMPORARY, is_plain, why_refused
 from ._rowid_limit import ROWID_MAX, last_rowid_error
@@ -213,7 +214,7 @@ class Reader(_Connection):
     """
 
     # Each query reads these. Python reads a slot much faster than the dict of a built-in type's subclass.
-    __slots__ = ("is_aborted", "is_confined", "schema_epoch")
+    __slots__ = ("clock", "is_aborted", "is_confined", "schema_epoch")
 
     thread_id: int | None = None
     """The thread to which it belongs; None if it is closed, or is waiting to serve a `PinnedRead`."""
@@ -230,6 +231,8 @@ class Reader(_Connection):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._pid = os.getpid()  # noqa: TID251 - a simulated process does not fork
+        self.clock = ReadClock()
+        """What `cluster_time()` reads, if this is the reader of a `Database`."""
         self.is_confined = False
         """Whether `sqlite3` rejects its use in other threads."""
         self.is_aborted = False

@@ -162,10 +162,11 @@ class Readers:
 
     # Queries in threads
 
-    def pin(self, query: Callable[[bytes], object]) -> PinnedRead:
-        """Pin the current state on a connection from the pool, so that a thread can run `query` on it."""
+    def pin(self, query: Callable[[bytes], object], now_s: float | None) -> PinnedRead:
+        """Pin the current state and its cluster time on a connection from the pool, for a thread to run `query`."""
         reader = self._idle.pop() if self._idle else self._open(self._path)
         reader.thread_id = None
+        reader.clock.now_s = now_s
         with closed_on_error(reader):
             read = PinnedRead(self, reader, query, self._writer.schema_epoch)
         with self._lock:

@@ -351,9 +351,16 @@ class Store:
 
     # Reads
 
-    def query_until(self, question: bytes, must_stop: Callable[[], bool]) -> object:
+    def query_until(self, question: bytes, must_stop: Callable[[], bool], now_s: float | None = None) -> object:
         """Run a query on the event loop. Return its result, or `UNFINISHED` if `must_stop` has interrupted it."""
-        return self._watchdog.run(self.readers.node_reader(), self._machine.query, question, must_stop)
+        reader = self.readers.node_reader()
+        if now_s is None:
+            return self._watchdog.run(reader, self._machine.query, question, must_stop)
+        reader.clock.now_s = now_s
+        try:
+            return self._watchdog.run(reader, self._machine.query, question, must_stop)
+        finally:
+            reader.clock.now_s = None
 
     def share_read(self) -> None:
         """Let the following queries share one read transaction, until `end_shared_read` or the next write."""
@@ -364,9 +371,9 @@ class Store:
         if (reader := self.readers.thread_state.reader) is not None:
             reader.end_shared_read()
 
-    def pin(self) -> PinnedRead:
+    def pin(self, now_s: float | None = None) -> PinnedRead:
         """Begin a read transaction on the current state, for a query that will run in a thread."""
-        return self.readers.pin(self._machine.query)
+        return self.readers.pin(self._machine.query, now_s)
 
     def position(self) -> tuple[int, int] | None:
         """Return the index and term of the last entry that the database holds; None if it has none."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
+from collections.abc import AsyncIterator, Iterable
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast, overload
 
 from .._binding._config import DEFAULT_TIMEOUT, Timeout
 from .._binding._input_copies import copy_containers
@@ -12,6 +12,7 @@ from .._binding._log._fences import Holding
 from ..sync._wrapping import Proxy, Steps, blocking, wrapped
 from ._database._connection import Connection as _Connection
 from ._database._connection import ReadOptions
+from ._database._follow import Follower
 from ._database._requests import RequestBuilder
 from ._database._values import Parameters, Result, Row, Statement
 
@@ -98,8 +99,28 @@ class Connection(Proxy):
         def watch(self, *arguments: Any, **options: Any) -> Any:
             """Like `aioraft.sqlite.Connection.watch`."""
 
+        @overload
+        def follow(
+            self, table: str, *, after: int = ..., where: str | None = ..., parameters: Parameters = ..., row: None = ...
+        ) -> Steps[Row]: ...
+        @overload
+        def follow(
+            self, table: str, *, after: int = ..., where: str | None = ..., parameters: Parameters = ..., row: type[T]
+        ) -> Steps[T]: ...
+        def follow(self, *arguments: Any, **options: Any) -> Any:
+            """Like `aioraft.sqlite.Connection.follow`."""
+
     else:
         fetch = wrapped(_Connection.fetch, _copy_parameters)
         fetch_one = wrapped(_Connection.fetch_one, _copy_parameters)
         fetch_batch = wrapped(_Connection.fetch_batch, _copy_parameters)
         watch = wrapped(_Connection.watch, _copy_parameters)
+        follow = wrapped(_Connection.follow, _copy_parameters)
+
+
+class _FollowedRows(Steps[Any], of=Follower):
+    """What `follow` returns. It fetches a page at a time, because each call of the loop's thread is expensive."""
+
+    async def _step(self, steps: AsyncIterator[Any]) -> None:
+        await super()._step(steps)
+        self._arrived.extend(cast("Follower", steps).take_buffered())

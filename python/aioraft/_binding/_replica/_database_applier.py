@@ -26,6 +26,7 @@ from ._checks._apply_failures import ApplyFailures
 from ._checks._restart_replay_check import ReplayCheck
 from ._checks._row_checks import RowChecks
 from ._compared_machine import ComparedMachine, _entry_kind
+from ._query_clock import QueryClock
 from ._replica_context import ReplicaContext
 from ._writer_thread import WriterThread
 
@@ -40,6 +41,7 @@ class DatabaseApplier(ComparedMachine):
 
     checkpoint: asyncio.Future[object] | None = None
     """Exists while a checkpoint runs."""
+    clock: QueryClock
 
     _has_slow_write = False
     """Whether the next entry was given to a thread, and the driver has yet to take its outcome."""
@@ -58,6 +60,7 @@ class DatabaseApplier(ComparedMachine):
         driver.
         """
         self._database = self._machine._aioraft_database()
+        self.clock = QueryClock()
         self._checkpoint_warning = ShortageWarning("a checkpoint of the database")
         self.make_durable = self._make_durable
         if raised is not None and route.config.consistency_checks:
@@ -99,6 +102,7 @@ class DatabaseApplier(ComparedMachine):
     def _restore_in_steps(self, data: bytes | Iterator[bytes]) -> Iterator[asyncio.Future[object]]:
         """Restore a snapshot as the base class does, after stopping the row checks, which read the old database."""
         self.pause_checks()
+        self.clock.applied_s = None
         return super()._restore_in_steps(data)
 
     def _apply_step(self, entries: Sequence[Entry]) -> list[object]:
@@ -109,6 +113,7 @@ class DatabaseApplier(ComparedMachine):
         """
         if entries[0].kind != APPLICATION:
             self._handle_other_entry(entries[0])
+            self.clock.applied_s = entries[0].timestamp
             return [None]
         self.note_machine_change()
         try:
@@ -123,9 +128,11 @@ class DatabaseApplier(ComparedMachine):
             return []
         if not outcomes:
             return []
+        last = entries[len(outcomes) - 1]
+        self.clock.applied_s = last.timestamp
         try:
             self._record_failures(entries, outcomes)
-            if (last := entries[len(outcomes) - 1]).timestamp_ns >= self.copies.due_ns:
+            if last.timestamp_ns >= self.copies.due_ns:
                 self._compare(last, outcomes[-1])
             self._after_write()
         except Exception as error:

@@ -3,6 +3,8 @@
 A thread costs ten times as much as a point read. So every query begins on the event loop. If it takes more than a few
 milliseconds there, it is interrupted, and runs again in a thread.
 
+A query gets no cluster time at first. If it raises `ClockNeeded`, it runs again with one, which may take a log entry.
+
 `question` is always the encoded query. A *turn* is one iteration of the event loop. WAL is the database's write-ahead
 log.
 """
@@ -16,7 +18,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from ..._core import DriverHandle, QueryCaller
-from .._embedded_database import UNFINISHED, EmbeddedDatabase, PinnedRead
+from .._embedded_database import UNFINISHED, ClockNeeded, EmbeddedDatabase, PinnedRead
 from .._errors import FatalError, NodeClosedError, ReadTimeoutError
 from .._runtime import runtime
 from .._runtime._tasks import start_task, until_done
@@ -53,6 +55,12 @@ _SLOW_CPU_S: Final = 0.02
 _SLOW_QUERIES_MAX: Final = 1024
 """A query that took this much CPU time goes directly to a thread next time. Its time may be spent in Python code,
 which cannot be interrupted on the loop."""
+
+_TIMED_QUERIES_MAX: Final = 1024
+
+
+def _never() -> bool:
+    return False
 
 
 class QueriedReplica(Progress, Protocol):
@@ -101,6 +109,9 @@ class DatabaseQueries:
         self._client_tasks: set[asyncio.Task[None]] = set()
         self._slow_queries: dict[int, None] = {}
         """The hashes of the queries that were slow in their last run, oldest first."""
+        self._clock = applier.clock
+        self._timed_queries: dict[int, bool] = {}
+        """Whether each query that was left `UNFINISHED` for lack of a time is a stale read, by its hash."""
         self._queries_in_turn = 0
         self._overruns_in_turn = 0
         self._next_turn = asyncio.Lock()
@@ -110,6 +121,7 @@ class DatabaseQueries:
         """Wake the callers of all running queries, because the node has ended. They must not wait for the threads,
         which may be running Python code that cannot be interrupted.
         """
+        self._clock.close()
         for run in self._running:
             if not run.done():
                 with contextlib.suppress(RuntimeError):  # the loop is closed
@@ -117,19 +129,36 @@ class DatabaseQueries:
 
     # On the event loop
 
-    def begin(self, question: bytes, has_given_up: Callable[[], bool] = lambda: False) -> object:
+    def begin(self, question: bytes, has_given_up: Callable[[], bool] = _never, now_s: float | None = None) -> object:
         """Run a query on the event loop, and return its answer.
 
-        With threads, return `UNFINISHED` if it is slow: then call `finish`. Without threads, raise `ReadTimeoutError`
-        once the caller `has_given_up`.
+        Return `UNFINISHED` if it must wait for the cluster time, or is slow: then call `finish`. Without threads, a
+        slow query goes on instead, and raises `ReadTimeoutError` once the caller `has_given_up`.
         """
-        if self.has_threads:
-            return self._try_on_loop(question) if self._overruns_in_turn < _OVERRUNS_PER_TURN else UNFINISHED
-        if (answer := self._database.query_until(question, has_given_up)) is UNFINISHED:
-            raise self._deadline_error()
+        try:
+            if self.has_threads:
+                return self._try_on_loop(question, now_s) if self._overruns_in_turn < _OVERRUNS_PER_TURN else UNFINISHED
+            if (answer := self._database.query_until(question, has_given_up, now_s)) is UNFINISHED:
+                raise self._deadline_error()
+        except ClockNeeded as needed:
+            return self._defer_for_clock(question, needed)
         return answer
 
-    def _try_on_loop(self, question: bytes) -> object:
+    def begin_to_completion(self, question: bytes, query: Callable[[bytes], object]) -> object:
+        """Like `begin`, for a local caller and without threads: call the state machine's `query` directly."""
+        try:
+            return query(question)
+        except ClockNeeded as needed:
+            return self._defer_for_clock(question, needed)
+
+    def _defer_for_clock(self, question: bytes, needed: ClockNeeded) -> object:
+        """Return `UNFINISHED`, and save `finish` another attempt without the cluster time."""
+        if len(self._timed_queries) >= _TIMED_QUERIES_MAX:
+            self._timed_queries.clear()
+        self._timed_queries[hash(question)] = needed.is_stale
+        return UNFINISHED
+
+    def _try_on_loop(self, question: bytes, now_s: float | None) -> object:
         """Run a query on the event loop for a few milliseconds.
 
         Return its answer, or `UNFINISHED` if it needs a thread.
@@ -144,7 +173,7 @@ class DatabaseQueries:
                 self._queries_in_turn += 1
                 if self._queries_in_turn <= _SHARED_READ_FROM:
                     self._prepare_shared_read()
-            answer = self._database.query_until(question, _always_stop)
+            answer = self._database.query_until(question, _always_stop, now_s)
         except Exception as error:
             # SQLite may have failed to open a file only because the process is out of file descriptors.
             if not may_lack_descriptor(error):
@@ -172,30 +201,69 @@ class DatabaseQueries:
 
     # In a thread
 
-    async def finish(self, question: bytes, seconds: float | None) -> object:
-        """Complete a slow query in a thread, and return its answer. Raises `ReadTimeoutError` after `seconds`, or if
-        too many queries wait for a thread.
+    async def finish(self, question: bytes, seconds: float | None, has_given_up: Callable[[], bool] = _never) -> object:
+        """Complete a query that `begin` has left `UNFINISHED`, and return its answer. Raises `ReadTimeoutError` after
+        `seconds`, or if too many queries wait for a thread.
         """
         limit = asyncio.timeout(seconds)
         try:
             async with limit:
-                return (await self._run(question, is_call=True)).value
+                answer = await self._run_without_clock(question, is_call=True)
+                if isinstance(answer, ClockNeeded):
+                    if answer.is_stale:
+                        self._clock.schedule_tick(self._replica.running_driver())
+                    else:
+                        await self._clock.wait_until_current(self._replica.running_driver())
+                    answer = await self._run_with_clock(question, has_given_up, is_call=True)
+                return answer.value
         except TimeoutError:
             if not limit.expired():
                 raise
             raise self._deadline_error() from None
 
-    async def finish_watched(self, question: bytes) -> LateAnswer:
-        """Complete a slow watched query in a thread. It has no timeout, and does not count toward `WAITING_MAX`."""
-        return await self._run(question, is_call=False)
+    async def finish_watched(self, question: bytes, has_given_up: Callable[[], bool], *, is_first: bool) -> LateAnswer:
+        """Like `finish`, for a watched query. It has no timeout, and does not count toward `WAITING_MAX`.
 
-    async def _run(self, question: bytes, *, is_call: bool) -> LateAnswer:
+        Only its first run waits for a tick of the clock. Otherwise each node's tick could cause one on the others.
+        """
+        answer = await self._run_without_clock(question, is_call=False)
+        if isinstance(answer, ClockNeeded):
+            if is_first:
+                await self._clock.wait_until_current(self._replica.running_driver())
+            answer = await self._run_with_clock(question, has_given_up, is_call=False)
+            self._clock.schedule_tick(self._replica.running_driver())
+        return answer
+
+    async def _run_without_clock(self, question: bytes, *, is_call: bool) -> LateAnswer | ClockNeeded:
+        """Complete a query, unless it needs the cluster time."""
+        is_stale = self._timed_queries.get(hash(question))
+        if is_stale is not None or not self.has_threads:  # without threads, only the clock leaves a query unfinished
+            return ClockNeeded(bool(is_stale))
+        try:
+            return await self._run(question, is_call=is_call, has_clock=False)
+        except ClockNeeded as needed:
+            return needed
+
+    async def _run_with_clock(self, question: bytes, has_given_up: Callable[[], bool], *, is_call: bool) -> LateAnswer:
+        """Run a query with the cluster time: on the event loop, and in a thread if it is slow."""
+        await self._replica.wait_until_fully_applied()
+        driver = self._replica.running_driver()
+        value = self.begin(question, has_given_up, self._clock.now_s(driver))
+        if value is UNFINISHED:
+            return await self._run(question, is_call=is_call, has_clock=True)
+        return LateAnswer(value, driver.applied)
+
+    def _time_of_state(self, has_clock: bool) -> float | None:
+        """Return the time for a query that begins now. An earlier one could be before the writes that it sees."""
+        return self._clock.now_s(self._replica.running_driver()) if has_clock else None
+
+    async def _run(self, question: bytes, *, is_call: bool, has_clock: bool) -> LateAnswer:
         """Complete a query in a thread; if none is free, first try it on the loop again.
 
         `is_call` is False for a watched query, which is never rejected because too many wait.
         """
         if self._free_threads.locked():
-            answer = await self._retry_on_loop(question)
+            answer = await self._retry_on_loop(question, has_clock)
             if answer.value is not UNFINISHED:
                 return answer
         if is_call and self._unfinished_calls >= self._database.query_threads + WAITING_MAX:
@@ -205,11 +273,11 @@ class DatabaseQueries:
             )
         self._unfinished_calls += is_call
         try:
-            return await self._run_despite_shortages(question)
+            return await self._run_despite_shortages(question, has_clock)
         finally:
             self._unfinished_calls -= is_call
 
-    async def _retry_on_loop(self, question: bytes) -> LateAnswer:
+    async def _retry_on_loop(self, question: bytes, has_clock: bool) -> LateAnswer:
         """Try a query on the loop a few more times, in later turns. The value is `UNFINISHED` if it really is slow.
 
         A point read must not queue behind reports because it followed one, or because the process was preempted.
@@ -221,16 +289,16 @@ class DatabaseQueries:
                 await self._replica.wait_until_fully_applied()
                 index = self._replica.running_driver().applied
                 began = runtime.work_time()
-                value = self._try_on_loop(question)
+                value = self._try_on_loop(question, self._time_of_state(has_clock))
                 attempts_left = attempts_left - 1
                 if value is not UNFINISHED or not attempts_left or runtime.work_time() - began > _QUICK_CPU_S:
                     return LateAnswer(value, index)
 
-    async def _run_despite_shortages(self, question: bytes) -> LateAnswer:
+    async def _run_despite_shortages(self, question: bytes, has_clock: bool) -> LateAnswer:
         """Run a query in a thread, and retry for as long as the process is out of threads or file descriptors."""
         while True:
             try:
-                answer = await self._run_until_finished(question)
+                answer = await self._run_until_finished(question, has_clock)
             except (ThreadShortage, DescriptorShortage) as shortage:
                 self._shortage_warning.log(shortage)
             else:
@@ -238,7 +306,7 @@ class DatabaseQueries:
                 return answer
             await asyncio.sleep(RETRY_S)
 
-    async def _run_until_finished(self, question: bytes) -> LateAnswer:
+    async def _run_until_finished(self, question: bytes, has_clock: bool) -> LateAnswer:
         """Run a query in a thread, and again on the newer state whenever the database interrupts it.
 
         A restore, the WAL's limit or a fork can interrupt all reads. Another read may have filled the WAL, so only the
@@ -246,7 +314,7 @@ class DatabaseQueries:
         """
         is_first_overflow = True
         while True:
-            read, index, run = await self._start_in_thread(question)
+            read, index, run = await self._start_in_thread(question, has_clock)
             try:
                 await until_done(run)
             finally:
@@ -261,7 +329,7 @@ class DatabaseQueries:
                 )
             is_first_overflow &= not read.has_outgrown_wal
 
-    async def _start_in_thread(self, question: bytes) -> tuple[PinnedRead, int, asyncio.Future[object]]:
+    async def _start_in_thread(self, question: bytes, has_clock: bool) -> tuple[PinnedRead, int, asyncio.Future[object]]:
         """Wait for a free thread, pin the current state, and start the query on it.
 
         Return the pinned read, the applied index of its state, and the future of the thread.
@@ -276,7 +344,7 @@ class DatabaseQueries:
                 await self._replica.wait_until_fully_applied()
             index = self._replica.running_driver().applied
             # `pin` begins a read transaction. `run_retryable` raises `DescriptorShortage` if no file can be opened.
-            read = run_retryable(self._database.pin)
+            read = run_retryable(functools.partial(self._database.pin, self._time_of_state(has_clock)))
             on_error.callback(read.release)
             cpu_s: list[float] = []
             run = run_in_thread("aioraft-query", functools.partial(_run_timed, read, question, cpu_s))
@@ -324,7 +392,7 @@ class DatabaseQueries:
 
         Stop if the client gives up.
         """
-        query = start_task(self.finish(question, None))
+        query = start_task(self.finish(question, None, caller.has_given_up))
         try:
             while not query.done():
                 if caller.has_given_up():

@@ -202,7 +202,7 @@ class WatchedQueries:
             )
         finally:
             self._driver.end_query()
-        # `UNFINISHED` means that the query was too slow for the event loop.
+        # `UNFINISHED` means that the query was too slow for the event loop, or needs the cluster time.
         if database is not None and value is UNFINISHED:
             watched.in_thread = start_task(self._run_in_thread(database, watched, is_wanted=is_wanted))
             ignore_failure(watched.in_thread)
@@ -215,7 +215,9 @@ class WatchedQueries:
         so schedule a refresh afterwards.
         """
         try:
-            watched.record(*await database.finish_watched(watched.question), is_wanted=is_wanted, is_from_thread=True)
+            is_first = watched.applied_index < 0
+            answer = await database.finish_watched(watched.question, watched.has_no_watcher, is_first=is_first)
+            watched.record(*answer, is_wanted=is_wanted, is_from_thread=True)
         except Exception:
             watched.invalidate()
             raise

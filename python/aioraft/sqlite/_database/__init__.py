@@ -3,6 +3,7 @@
 | runs | module | what |
 |---|---|---|
 | in the caller | `_connection`, `_values` | the calls; their arguments and results |
+| | `_follow`, `_follow_queries` | the iterator of `follow`, and the reads that its instances share; their SQL |
 | | `_row_types` | converts rows for `row=` |
 | | `_requests` | checks statements, and converts their parameters |
 | | `_migrations`, `_migrator` | reads a build's migrations; runs the pending ones |

@@ -27,6 +27,8 @@ from ..._binding._runtime._failure_backoff import (
 from ..._binding._runtime._tracing import tracing
 from ..._binding._runtime._transaction_context import TRANSACTIONS
 from ._errors import RowCountError, note_row, sql_error_in
+from ._follow import Follower
+from ._follow_queries import Selection
 from ._format import MARKER_LEVEL, Table, decode_answer, marked
 from ._keys import keyed_request
 from ._migrations import Plan
@@ -38,6 +40,8 @@ from ._values import Parameters, Result, Row, Statement
 T = TypeVar("T")
 
 _WORKER_WARNING_S: Final = 10.0
+
+_LACKS_CLUSTER_TIME: Final = ("no such function: cluster_time", "unknown function: cluster_time()")
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
@@ -311,6 +315,8 @@ class Connection:
         """
         node = self._node
         query = request.encode()
+        if stale:
+            query = marked(query)
         if self._migrated_log is not node._log:
             timeout = await self._wait_for_migrations(timeout, node._config.read_timeout)
         try:
@@ -332,6 +338,34 @@ class Connection:
         newest result, a wait may be cancelled, and the iteration ends when the node is closed.
         """
         return _Watch(self, RequestBuilder(is_write=False).add(sql, [parameters]), row)
+
+    @overload
+    def follow(
+        self, table: str, *, after: int = ..., where: str | None = ..., parameters: Parameters = ..., row: None = ...
+    ) -> AsyncIterator[Row]: ...
+    @overload
+    def follow(
+        self, table: str, *, after: int = ..., where: str | None = ..., parameters: Parameters = ..., row: type[T]
+    ) -> AsyncIterator[T]: ...
+    @iterator_with_failure_backoff
+    def follow(
+        self, table: str, *, after: int = 0, where: str | None = None, parameters: Parameters = (), row: Any = None
+    ) -> AsyncIterator[Any]:
+        """Iterate over the rows of an append-only table whose ID is above `after`, and then over each new one.
+
+        Each committed row is yielded once, in the order of its ID, which must be an `INTEGER PRIMARY KEY
+        AUTOINCREMENT`. `where` is an SQL condition on the row, with placeholders for `parameters`. `row` is as for
+        `fetch`.
+
+        The iterator waits through failovers and outages, and ends when the node is closed. A wait may be cancelled.
+        Neither that nor an error skips a row. It needs no closing.
+
+        Its steps raise:
+        - `MissedMessagesError`: IDs have gone back, as after a restore, so new rows could be skipped.
+        - `sqlite3.NotSupportedError`: the table has no such ID.
+        - Another `sqlite3.Error`, `UnreadableValueError`, `MigrationError` and `FatalError`, as `fetch` does.
+        """
+        return Follower(self, Selection.of(table, where, parameters), after, row)
 
 
 @methods_with_failure_backoff
@@ -379,6 +413,8 @@ def _raise_sql_error(raised: BaseException | None, request: RequestBuilder) -> N
     if failure is None:
         return
     error = failure.for_caller()
+    if failure.text.lower().endswith(_LACKS_CLUSTER_TIME):
+        error.add_note("cluster_time() works once all members run a release after 0.6.0: see `aioraft status`")
     if failure.position is not None and len(request.steps) > 1 and not isinstance(error, RowCountError):
         error.add_note(f"in statement {failure.position + 1} of {len(request.steps)}")
     # A retry with an idempotency key gets the first call's error, which may concern another request.

@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from ..._binding._runtime import runtime
+from .._cluster_time import WriteClock, why_unsafe
 from .._connections import NO_LIMIT, Reader, Writer, new_cursor
 from .._rowid_limit import ROWID_MAX, changed_table_error, rowid_lookup
 from .._sql_tokenizer import folded, quoted, tokens_of, unquoted
@@ -112,10 +113,11 @@ def _read_step(reader: Reader, cursor: sqlite3.Cursor, budget: _ResultBudget, st
 class Writes:
     """Runs the writes of a database. It keeps nothing from one entry that could change the outcome of another."""
 
-    __slots__ = ("_budget", "_cursor", "_last_rowid", "_row_position", "_trigger_targets", "_writer")
+    __slots__ = ("_budget", "_cursor", "_last_rowid", "_row_position", "_trigger_targets", "_writer", "clock")
 
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
+        self.clock = WriteClock(writer)
         self._cursor = writer.lasting_cursor()
         """Runs all statements. Unless a request fails, each is read to its end."""
         self._trigger_targets = TriggerTargets(writer)
@@ -210,6 +212,8 @@ class Writes:
     def _check(self, statement: Analysis) -> None:
         """Raise `sqlite3.NotSupportedError` for an unsupported kind of statement, or a change to a shadow table."""
         statement.require_write()
+        if statement.verb in SCHEMA_CHANGES and self.clock.is_defined and (reason := why_unsafe(statement.sql)):
+            raise sqlite3.NotSupportedError(reason)
         suspects = [name for name in statement.written_tables if name.endswith(SHADOW_SUFFIXES)]
         if not suspects:
             return

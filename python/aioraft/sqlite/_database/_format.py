@@ -4,7 +4,8 @@ A command is `HEADER`, its `Isolation` in one byte, and a `Request` in MessagePa
 answer to either is `HEADER` and a list with one `Table` for each step.
 
 A *marked* command has the same request, whose array begins with a longer header than it needs. Release 0.5.0 decodes
-that like any other. Later ones first reset the state of virtual tables (rule E29).
+that like any other. Later ones first reset the state of virtual tables (rule E29). A marked query is a
+stale read, which a node does not learn otherwise from a client.
 
 The limits here, and the rules in `_statement_analysis`, `_schema_rules` and `_execution`, decide the outcome of a
 command, so they are part of the format. A change needs a new version byte, which callers send only with `needs=` for a
@@ -108,7 +109,7 @@ def encode_request(request: Request, isolation: Isolation = Isolation.BATCHED) -
 
 
 def marked(command: bytes) -> bytes:
-    """Return the command with the marker. Send that only if all members have `MARKER_LEVEL`.
+    """Return a query or a command with the marker. Send such a command only if all members have `MARKER_LEVEL`.
 
     A command with its own transaction needs none, because every release disconnects the virtual tables before it.
     """

@@ -8,6 +8,8 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from .._cluster_time import NAME as CLUSTER_TIME
+from .._cluster_time import why_unsafe
 from .._integrity import ABOUT_VALUE, complaints
 from .._refused_sql import why_refused
 from .._rowid_limit import ROWID_MAX, imported_table_error, rowid_lookup
@@ -95,6 +97,7 @@ def _check(db: sqlite3.Connection, warn: Callable[[str], None]) -> None:
     for category, limit in SQLITE_LIMITS.items():
         db.setlimit(category, limit)
     db.execute("PRAGMA foreign_keys = ON")
+    db.create_function(CLUSTER_TIME, 0, float, deterministic=True)  # defaults, views and triggers may call it
     problems = list(_problems(db))
     if problems:
         if len(problems) > _PROBLEMS_SHOWN:
@@ -138,7 +141,7 @@ def _check_object(db: sqlite3.Connection, kind: str, name: str, sql: str) -> Non
         raise sqlite3.NotSupportedError(f"the module {module_of(sql)} is not supported")
     # These apply the rules that the statement would meet as a write: `analyze` raises, `why_refused` returns a reason.
     analyze(sql)
-    reason = why_refused(sql)
+    reason = why_refused(sql) or why_unsafe(sql)
     if reason is not None:
         raise sqlite3.NotSupportedError(reworded(reason))
     if _is_virtual(sql):

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any, ClassVar, Final, NoReturn, final
 
 from ... import ConfigError, Entry
+from ..._binding._embedded_database import ClockNeeded
 from ..._binding._runtime import runtime
 from ..._binding._wire._status import MigrationStatus
 from .._connections import NO_LIMIT, Reader, Writer, why_forbidden
@@ -105,6 +106,8 @@ class Database(
             with tuning_only(db):
                 super()._aioraft_configure(db)
         else:
+            if isinstance(db, Reader):
+                db.clock.define(db)
             super()._aioraft_configure(db)
         db.row_factory = None
         db.text_factory = str
@@ -143,6 +146,7 @@ class Database(
             # On the event loop this raises, and the entry runs again in a thread.
             writer.require_thread()
         request = decode_request(command)
+        self.__writes.clock.begin_entry(entry)
         now = runtime.monotonic
         times_s = [now()]
         self.__index_sizes.check_if_due()
@@ -182,6 +186,11 @@ class Database(
         except MemoryError as error:
             failure = sqlite3.DataError(f"the query needs more memory than the node has. {_MEMORY_ADVICE}")
             raise SQLError.of(failure) from error
+        except SQLError:
+            if reader.clock.was_missed:
+                reader.clock.was_missed = False
+                raise ClockNeeded(is_stale=question.startswith(MARKED_PREFIX)) from None
+            raise
         finally:
             if now() - times_s[0] > SLOW_S:
                 self.__slow_reads.report(request, times_s)

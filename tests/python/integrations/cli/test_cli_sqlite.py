@@ -165,6 +165,38 @@ def test_an_import_fails_if_the_file_changes_without_a_lock(capsys, tmp_path, mo
     assert "has changed" in capsys.readouterr().err
 
 
+@pytest.mark.asyncio
+async def test_a_schema_with_cluster_time_survives_a_replay_an_export_and_an_import(capsys, tmp_path):
+    schema = """
+        CREATE TABLE lease (renewed DEFAULT (cluster_time()), copied);
+        CREATE VIEW age AS SELECT cluster_time() - renewed AS seconds FROM lease;
+        CREATE TRIGGER copy AFTER INSERT ON lease BEGIN UPDATE lease SET copied = cluster_time(); END
+    """
+    typed, exported = Typed(capsys), tmp_path / "exported.db"
+    async with Cluster(1, Database, data_dir=tmp_path / "data", config=RETAINING) as cluster:
+        [node] = cluster.nodes
+        db = connect(node, migrations={"schema": schema})
+        await db.migrate()
+        await node.snapshot()
+        await typed("backup", str(tmp_path / "base"), "--node", node.address)
+        await db.execute("INSERT INTO lease DEFAULT VALUES")
+        assert "seconds" in await typed("sql", "SELECT * FROM age", "--node", node.address)
+        [lease] = await db.fetch("SELECT * FROM lease")
+        target = ("--base", str(tmp_path / "base"), "--at-index", str(await node.read_barrier()))
+        await typed("backup", str(tmp_path / "later"), "--node", node.address, *target)
+    assert tool("inspect", tmp_path / "data/1") == ExitStatus.OK
+    assert tool("export-sqlite", tmp_path / "later", exported) == ExitStatus.OK
+    assert rows_in(exported, "SELECT * FROM lease") == [(lease["renewed"], lease["renewed"])]
+    assert rows_in(exported, "PRAGMA integrity_check") == [("ok",)]
+    assert rows_in(exported, "VACUUM") == []
+    assert tool("import-sqlite", exported, tmp_path / "imported") == ExitStatus.OK
+
+    with contextlib.closing(sqlite3.connect(exported)) as plain:
+        plain.create_function("cluster_time", 0, float, deterministic=True)
+        plain.execute("CREATE INDEX unsafe ON lease (renewed - cluster_time())")
+    assert tool("import-sqlite", exported, tmp_path / "refused") == ExitStatus.REFUSED
+
+
 def test_an_export_is_not_written_beside_an_old_wal(capsys, tmp_path):
     (tmp_path / "out.db-wal").touch()
     assert tool("export-sqlite", tmp_path / "backup", tmp_path / "out.db") == ExitStatus.REFUSED

@@ -10,6 +10,7 @@ import pytest
 import aioraft
 from aioraft.sqlite import Database, connect
 from aioraft.sqlite._clock_indexes import clock_index_after
+from aioraft.sqlite._cluster_time import why_unsafe
 from aioraft.sqlite._database import _execution
 from aioraft.sqlite._database._format import STATEMENT_BYTES_MAX
 from aioraft.sqlite._database._migrations._directory import decode_script
@@ -63,6 +64,7 @@ CASES = {
     "unclosed generated columns": (why_refused, "CREATE TABLE t (x", " AS (", "date()"),
     "nested generated columns": (why_refused, "CREATE TABLE t (x", " AS (", "", ")", "date()"),
     "generated columns in a string": (why_refused, "CREATE TABLE t (x DEFAULT '", " AS ( /*", "', y DEFAULT (date()))"),
+    "nested defaults": (why_unsafe, "CREATE TABLE t (x DEFAULT ", "(", "cluster_time()", ")"),
     "long index": (find_clock_index, "CREATE TABLE t (x); CREATE INDEX i ON t (x) WHERE x IN (", "date(1),", "1)"),
     "unclosed snippets": (parse, "SELECT ", "snippet("),
     "nested snippets": (parse, "SELECT ", "snippet(a,", "b", ")"),
