@@ -138,7 +138,7 @@ async def events(request: web.Request) -> web.StreamResponse:
     return response
 
 
-def application(node: aioraft.Node[Any] | aioraft.Client | None = None) -> web.Application:
+def application(node: aioraft.Calls[Any] | None = None) -> web.Application:
     """Return the service. A test can pass it a client of `raft_cluster`."""
     node = node or aioraft.Node.from_env(state_machine=Database)
     app = web.Application()

@@ -16,7 +16,7 @@ from ._sql_tokenizer import tokens_of, unquoted
 NAME: Final = "cluster_time"
 
 _WITHOUT_ARGUMENTS: Final = frozenset({")", "*", "ALL", "DISTINCT", "ORDER"})
-"""What follows the parenthesis of a call without arguments. None of these begins the columns of a table of this name."""
+"""What follows the parenthesis of a call without arguments. None of these can begin a list of columns."""
 
 _UNSAFE: Final = (
     "cluster_time() changes, so an index, a constraint or a generated column cannot use it: store it in a column, and "

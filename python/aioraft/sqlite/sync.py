@@ -101,7 +101,13 @@ class Connection(Proxy):
 
         @overload
         def follow(
-            self, table: str, *, after: int = ..., where: str | None = ..., parameters: Parameters = ..., row: None = ...
+            self,
+            table: str,
+            *,
+            after: int = ...,
+            where: str | None = ...,
+            parameters: Parameters = ...,
+            row: None = ...,
         ) -> Steps[Row]: ...
         @overload
         def follow(

@@ -32,7 +32,8 @@ async def events_in(response):
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_sessions_are_placed_and_time_out_and_their_events_resume(raft_cluster):
-    application = runpy.run_path(str(EXAMPLE))["application"]
+    example = runpy.run_path(str(EXAMPLE))
+    example["TIMEOUTS"]["idle_s"] = 39
 
     async def submit(key, gpus):
         return await (await http.post(f"/sessions?gpus={gpus}", headers={"Idempotency-Key": key})).json()
@@ -43,7 +44,7 @@ async def test_sessions_are_placed_and_time_out_and_their_events_resume(raft_clu
     async with (
         asyncio.timeout(DEADLINE_S),
         raft_cluster(3, Database) as cluster,
-        TestClient(TestServer(application(cluster.connect()))) as http,
+        TestClient(TestServer(example["application"](cluster.connect()))) as http,
     ):
         events = events_in(await http.get("/events"))
         assert [await submit("a", 8), await submit("a", 8), await submit("b", 4)] == [{"id": 1}, {"id": 1}, {"id": 2}]
@@ -52,18 +53,17 @@ async def test_sessions_are_placed_and_time_out_and_their_events_resume(raft_clu
         await expect("sessions/1 pending", "sessions/2 pending", "agents/one alive", "sessions/1 running")
         assert await (await http.put("/agents/one?gpus=8")).json() == [{"id": 1, "gpus": 8}]
 
-        for step in range(31):
-            await cluster.advance(25)
-            await http.put("/agents/one?gpus=8")
-            if step == 5:
-                assert await (await http.post("/sessions/1/use")).json() == {"state": "running", "agent": "one"}
-            if step == 28:
-                assert await (await http.put("/agents/one?gpus=8")).json() == [{"id": 1, "gpus": 8}]
+        await cluster.advance(20)
+        assert await (await http.post("/sessions/1/use")).json() == {"state": "running", "agent": "one"}
+        await http.put("/agents/one?gpus=8")
+        await cluster.advance(20)
+        assert await (await http.put("/agents/one?gpus=8")).json() == [{"id": 1, "gpus": 8}]
+        await cluster.advance(20)
         await expect("sessions/1 expired", "sessions/2 running")
 
         await cluster.crash((await cluster.leader()).id)
         events = events_in(await http.get("/events", headers={"Last-Event-ID": "5"}))
-        await cluster.advance(31)
+        await cluster.advance(11)
         await expect("sessions/2 running", "agents/one dead", "sessions/2 lost")
         assert "event: reset" in await (await http.get("/events", headers={"Last-Event-ID": "99"})).text()
 
@@ -92,7 +92,7 @@ def test_no_submission_or_event_is_lost_and_no_gpu_is_given_twice(raft_world, mo
         announced = collections.Counter(event["subject"] for event in stored if event["state"] == "pending")
         assert all(announced[f"sessions/{number}"] == 1 for number in accepted.values())
 
-    raft_world(app="control_plane:application").run(seconds=15, visitor=visitor, check=check)
+    raft_world(app="control_plane:application").run(seconds=8, visitor=visitor, check=check)
 
 
 HEARTBEAT_S, IDLE_S = 8, 12

@@ -13,6 +13,7 @@ The *driver* is the Rust side of a replica (`DriverHandle`). It runs Raft, and c
 | `_compared_machine` | applies entries to the application's state machine, and checks it for divergence |
 | `_database_applier` | does the same for a state machine with a database, without blocking the event loop |
 | `_database_queries` | runs the queries of that database, the slow ones in threads |
+| `_query_clock` | the cluster time that those queries see |
 | `_writer_thread` | runs a checkpoint or a slow write of that database in a thread |
 | `_pause_grace` | keeps a ready node ready meanwhile, and while entries wait for a snapshot |
 | `_upgrades` | calls the state machine's `upgrade`, and checks whether the members allow an upgrade |

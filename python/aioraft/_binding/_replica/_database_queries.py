@@ -329,7 +329,9 @@ class DatabaseQueries:
                 )
             is_first_overflow &= not read.has_outgrown_wal
 
-    async def _start_in_thread(self, question: bytes, has_clock: bool) -> tuple[PinnedRead, int, asyncio.Future[object]]:
+    async def _start_in_thread(
+        self, question: bytes, has_clock: bool
+    ) -> tuple[PinnedRead, int, asyncio.Future[object]]:
         """Wait for a free thread, pin the current state, and start the query on it.
 
         Return the pinned read, the applied index of its state, and the future of the thread.

@@ -20,7 +20,7 @@ from .._runtime._tasks import start_task
 from .._wire._entries import NOTE
 
 LAG_MAX_S: Final = 0.1
-"""How far the time of a linearizable read may lag. So a replica proposes at most ten ticks per second."""
+"""How far the time of a linearizable read may lag. So a replica proposes about ten ticks per second at most."""
 
 _INTERVAL_S: Final = 0.5
 """The time between the ticks for watches and stale reads, which do not wait for them."""
@@ -50,8 +50,11 @@ class QueryClock:
 
     async def wait_until_current(self, driver: DriverHandle) -> None:
         """Wait until a recent tick is applied, however long that takes. Raises `RaftError` if the replica ends."""
-        asked_at_s = runtime.monotonic()
-        while self._ticked_at_s < asked_at_s - LAG_MAX_S:
+        await self._wait_for_tick(driver, runtime.monotonic() - LAG_MAX_S)
+
+    async def _wait_for_tick(self, driver: DriverHandle, since_s: float) -> None:
+        """Wait until a tick is applied that was proposed at this monotonic time or later."""
+        while self._ticked_at_s < since_s:
             await self._ticks.run(None, lambda: self._tick(driver))
 
     def schedule_tick(self, driver: DriverHandle) -> None:
@@ -66,10 +69,9 @@ class QueryClock:
 
     async def _tick_later(self, driver: DriverHandle) -> None:
         """Wait for the end of the interval, and then propose ticks until one is applied."""
-        while (left_s := self._ticked_at_s + _INTERVAL_S - runtime.monotonic()) > LAG_MAX_S:
-            await asyncio.sleep(left_s)
+        await asyncio.sleep(max(0.0, self._ticked_at_s + _INTERVAL_S - runtime.monotonic()))
         with contextlib.suppress(RaftError):  # the end of the replica reaches each reader itself
-            await self.wait_until_current(driver)
+            await self._wait_for_tick(driver, runtime.monotonic())
         self._next_tick = None
 
     async def _tick(self, driver: DriverHandle) -> None:

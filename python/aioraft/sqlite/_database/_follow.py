@@ -1,4 +1,4 @@
-"""`Follower`, the iterator of `Connection.follow`, and the `_Feed` that followers of the same rows share (rule E32).
+"""`Follower`, the iterator of `Connection.follow`, and the `_Feed` that followers of the same rows share.
 
 Writes run one at a time, and AUTOINCREMENT gives each row a higher ID than all earlier ones. So a reader's *position*
 is an ID: it has seen every selected row up to that. A feed keeps a *window* of the newest rows, which one read at a

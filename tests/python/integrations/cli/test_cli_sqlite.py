@@ -184,7 +184,7 @@ async def test_a_schema_with_cluster_time_survives_a_replay_an_export_and_an_imp
         [lease] = await db.fetch("SELECT * FROM lease")
         target = ("--base", str(tmp_path / "base"), "--at-index", str(await node.read_barrier()))
         await typed("backup", str(tmp_path / "later"), "--node", node.address, *target)
-    assert tool("inspect", tmp_path / "data/1") == ExitStatus.OK
+    assert tool("inspect", tmp_path / "data/node-1") == ExitStatus.OK
     assert tool("export-sqlite", tmp_path / "later", exported) == ExitStatus.OK
     assert rows_in(exported, "SELECT * FROM lease") == [(lease["renewed"], lease["renewed"])]
     assert rows_in(exported, "PRAGMA integrity_check") == [("ok",)]

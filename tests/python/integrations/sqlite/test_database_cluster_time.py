@@ -62,7 +62,9 @@ def test_a_write_sees_the_timestamp_of_its_entry_in_defaults_views_and_triggers(
     """
     assert apply(machine, script, timestamp=1.5) is None
     for timestamp in 2.5, 3.5:  # the second one finds the statements in the cache
-        assert apply(machine, "INSERT INTO d DEFAULT VALUES; INSERT INTO t SELECT * FROM v", timestamp=timestamp) is None
+        assert (
+            apply(machine, "INSERT INTO d DEFAULT VALUES; INSERT INTO t SELECT * FROM v", timestamp=timestamp) is None
+        )
     assert read(machine, "SELECT * FROM t") == [[1.5]] + [[2.5]] * 3 + [[3.5]] * 3
 
 

@@ -1,4 +1,4 @@
-"""`Connection.follow` yields each row once and in order, shares its reads, and skips nothing silently (rule E32)."""
+"""`Connection.follow` yields each row once and in order, shares its reads, and skips nothing silently."""
 
 import asyncio
 import contextlib
@@ -272,7 +272,8 @@ async def test_a_table_that_may_reuse_ids_is_refused():
             with pytest.raises(sqlite3.NotSupportedError, match="AUTOINCREMENT"):
                 await anext(db.follow(table))
         await db.execute(TABLE)
-        assert await is_waiting(rows := db.follow("event"))
+        rows = db.follow("event")
+        assert await is_waiting(rows)
         await rebuild(db, TABLE.replace("AUTOINCREMENT", ""))
         with pytest.raises(sqlite3.NotSupportedError, match="AUTOINCREMENT"):
             await anext(rows)
@@ -314,7 +315,8 @@ async def test_a_restore_raises_even_if_its_new_rows_have_passed_the_follower(tm
                 await node.snapshot()
                 await typed("backup", backup, "--node", node.address)
                 await add(db, 2)
-                assert await ids(rows := db.follow("event"), 3) == [1, 2, 3]
+                rows = db.follow("event")
+                assert await ids(rows, 3) == [1, 2, 3]
             await typed("restore", backup, str(tmp_path / "new"))
             async with node_in("new") as node:
                 with pytest.raises(aioraft.MissedMessagesError):
@@ -323,6 +325,9 @@ async def test_a_restore_raises_even_if_its_new_rows_have_passed_the_follower(tm
                 with pytest.raises(aioraft.MissedMessagesError):
                     await anext(rows)
                 assert await ids(db.follow("event"), 6) == through(1, 6)
+                await db.execute("UPDATE sqlite_sequence SET seq = seq + 1000000")
+                await db.execute(ADD, ["after the gap"])
+                assert await ids(db.follow("event", after=50), 1) == [1_000_007]
                 age = await db.fetch_one("SELECT cluster_time() - text AS seconds FROM event WHERE id = 1")
                 assert 0 < age["seconds"] < 100, "cluster time continues from the backup"
 
