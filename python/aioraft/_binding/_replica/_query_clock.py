@@ -40,7 +40,8 @@ class QueryClock:
         """When the last applied tick was proposed, by the monotonic clock. Other entries prove nothing about the
         present, because a replica may apply them long after their commit."""
         self._ticks = SharedCalls[None]()
-        self._next_tick: asyncio.Task[None] | None = None
+        self._is_tick_wanted = False
+        self._ticker: asyncio.Task[None] | None = None
 
     def now_s(self, driver: DriverHandle) -> float:
         """Return the time for a query on the current state. It never decreases."""
@@ -59,20 +60,23 @@ class QueryClock:
 
     def schedule_tick(self, driver: DriverHandle) -> None:
         """Have one more tick applied soon. A watched query runs again after it, and so schedules the next."""
-        if self._next_tick is None:
-            self._next_tick = start_task(self._tick_later(driver), name="aioraft: tick of cluster time")
+        self._is_tick_wanted = True
+        if self._ticker is None:
+            self._ticker = start_task(self._tick_while_wanted(driver), name="aioraft: tick of cluster time")
 
     def close(self) -> None:
-        if self._next_tick is not None:
+        if self._ticker is not None:
             with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._next_tick.cancel()
+                self._ticker.cancel()
 
-    async def _tick_later(self, driver: DriverHandle) -> None:
-        """Wait for the end of the interval, and then propose ticks until one is applied."""
-        await asyncio.sleep(max(0.0, self._ticked_at_s + _INTERVAL_S - runtime.monotonic()))
+    async def _tick_while_wanted(self, driver: DriverHandle) -> None:
+        """Serve `schedule_tick`. A call during a tick needs another: its query may have seen that one already."""
         with contextlib.suppress(RaftError):  # the end of the replica reaches each reader itself
-            await self._wait_for_tick(driver, runtime.monotonic())
-        self._next_tick = None
+            while self._is_tick_wanted:
+                await asyncio.sleep(max(0.0, self._ticked_at_s + _INTERVAL_S - runtime.monotonic()))
+                self._is_tick_wanted = False
+                await self._wait_for_tick(driver, runtime.monotonic())
+        self._ticker = None
 
     async def _tick(self, driver: DriverHandle) -> None:
         """Propose one tick, and record it if it is applied."""

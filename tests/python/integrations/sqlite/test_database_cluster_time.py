@@ -9,7 +9,7 @@ import pytest
 
 import aioraft
 from aioraft._binding._embedded_database import UNFINISHED
-from aioraft._binding._replica._query_clock import LAG_MAX_S
+from aioraft._binding._replica._query_clock import LAG_MAX_S, QueryClock
 from aioraft._binding._wire._entries import RELEASE_LEVEL
 from aioraft.sqlite import Database, Statement, connect
 from aioraft.sqlite._database._errors import sql_error_in
@@ -131,6 +131,16 @@ def test_for_an_entry_of_the_previous_release_it_does_not_exist_even_after_a_new
             assert apply(machine, statement) is None or "INDEX" in statement
 
 
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_the_error_of_a_write_before_the_upgrade_says_when_it_works():
+    async with connected(LEASES) as db:
+        with mock.patch("aioraft.sqlite._cluster_time.RELEASE_LEVEL", RELEASE_LEVEL + 1):
+            for sql in NOW, RENEW:
+                with pytest.raises(sqlite3.OperationalError, match="all members"):
+                    await db.execute(sql)
+
+
 # Reads
 
 
@@ -237,6 +247,19 @@ async def test_a_watch_notices_a_timeout_after_its_node_was_partitioned():
         await asyncio.sleep(7)
         cluster.heal()
         assert await asyncio.wait_for(waiting, 5) == [{"name": "a"}]
+
+
+@pytest.mark.asyncio
+@pytest.mark.virtual(always=True)
+async def test_a_query_that_runs_before_its_tick_has_ended_gets_another():
+    async def propose(*_):
+        if driver.propose.call_count < 3:
+            clock.schedule_tick(driver)
+
+    clock, driver = QueryClock(), mock.Mock(propose=mock.AsyncMock(side_effect=propose))
+    clock.schedule_tick(driver)
+    await asyncio.sleep(5)
+    assert driver.propose.call_count == 3
 
 
 @pytest.mark.asyncio
