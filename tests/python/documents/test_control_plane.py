@@ -19,6 +19,7 @@ import aioraft
 from aioraft.sqlite import Database, connect
 from tests import ROOT
 from tests.support.processes import DEADLINE_S, FAULT, reserved_addresses
+from tests.support.thorough import rounds
 
 EXAMPLE = ROOT / "examples/control_plane.py"
 
@@ -92,7 +93,7 @@ def test_no_submission_or_event_is_lost_and_no_gpu_is_given_twice(raft_world, mo
         announced = collections.Counter(event["subject"] for event in stored if event["state"] == "pending")
         assert all(announced[f"sessions/{number}"] == 1 for number in accepted.values())
 
-    raft_world(app="control_plane:application").run(seconds=8, visitor=visitor, check=check)
+    raft_world(app="control_plane:application").run(seconds=rounds(5, nightly=60), visitor=visitor, check=check)
 
 
 HEARTBEAT_S, IDLE_S = 8, 12

@@ -251,6 +251,25 @@ async def test_a_watch_notices_a_timeout_after_its_node_was_partitioned():
 
 @pytest.mark.asyncio
 @pytest.mark.virtual(always=True)
+@pytest.mark.slow
+async def test_a_stale_read_has_the_time_of_a_restored_snapshot(tmp_path):
+    config = aioraft.Config(consistency_checks=False, snapshot_trail=0)
+    async with Cluster(3, Database, data_dir=tmp_path, config=config) as cluster:
+        leader = await cluster.leader()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        await connect(follower, migrations=LEASES).execute(RENEW)
+        cluster.isolate(follower.id)
+        await cluster.advance(100)
+        written = await write_time(connect(leader))
+        await leader.snapshot()
+        cluster.heal()
+        await cluster.wait_agreement()
+        assert follower.status().snapshot_index
+        assert await read_time(connect(follower), stale=True) >= written
+
+
+@pytest.mark.asyncio
+@pytest.mark.virtual(always=True)
 async def test_a_query_that_runs_before_its_tick_has_ended_gets_another():
     async def propose(*_):
         if driver.propose.call_count < 3:

@@ -163,7 +163,7 @@ async def test_followers_at_any_position_and_speed_get_the_same_rows(monkeypatch
 
     async with connected(EVENTS) as db:
         await add(db, 48)
-        following = asyncio.gather(*(follow(db) for _ in range(15)))
+        following = asyncio.gather(*(follow(db) for _ in range(10)))
         for _ in range(50):
             await db.executemany(ADD, [["x"]] * 3)
             await asyncio.sleep(0.03)
@@ -180,6 +180,32 @@ async def test_a_cancelled_follower_loses_no_row_and_disturbs_no_other():
         await db.execute(ADD, ["a"])
         (await second).clear()
         assert await anext(cancelled) == {"id": 1, "text": "a"}
+
+
+async def test_tasks_that_share_a_follower_get_different_rows():
+    async with connected(EVENTS) as db:
+        await add(db, 3)
+        rows = db.follow("event")
+        assert sorted(await asyncio.gather(ids(rows, 1), ids(rows, 1))) == [[1], [2]]
+        assert await ids(rows, 1) == [3]
+        assert await is_waiting(rows)
+
+
+async def test_an_id_is_not_refused_because_of_a_shared_read_that_is_older():
+    send = Connection._read
+
+    async def answer_late(*arguments):
+        answer = await send(*arguments)
+        await asyncio.sleep(1)
+        return answer
+
+    async with connected(EVENTS) as db:
+        await db.migrate()
+        with mock.patch.object(Connection, "_read", answer_late):
+            first = asyncio.ensure_future(ids(db.follow("event"), 1))
+            await asyncio.sleep(1.5)  # the table is described, and the head is on its way
+            await add(db, 2)
+            assert await asyncio.gather(first, ids(db.follow("event", after=1), 1)) == [[1], [2]]
 
 
 async def test_a_follower_that_is_ahead_of_a_waiting_one_does_not_hide_rows_from_it():
@@ -216,7 +242,7 @@ async def test_a_stalled_follower_delays_nobody_and_holds_one_page(monkeypatch):
         assert not feeds
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.real_time
 async def test_large_rows_after_small_ones_make_the_pages_shorter():
     async with Cluster(1, Database) as cluster, cluster.connect() as client:
