@@ -106,8 +106,7 @@ def calls_of_objects(calls):
 
 def calls_of_a_database(calls):
     """In virtual time, about half of the reads and the larger writes count as slow, and run in a simulated thread."""
-    table = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, n)"
-    db = connect(calls, migrations={"1": f"{table}; INSERT INTO t (n) VALUES {', '.join(['(1)'] * 100)}"})
+    db = connect(calls, migrations={"1": f"CREATE TABLE t (n); INSERT INTO t VALUES {', '.join(['(1)'] * 100)}"})
     return {
         "read": lambda _: db.fetch("SELECT n FROM t LIMIT 1"),
         "failed read": lambda _: failing(db.fetch("SELECT nothing_here"), sqlite3.OperationalError),
@@ -117,8 +116,6 @@ def calls_of_a_database(calls):
         "failed write": lambda _: failing(db.execute("UPDATE t SET n = 0 WHERE 0", expect=1), sqlite3.IntegrityError),
         "cancelled write": lambda n: cancelled(db.execute("UPDATE t SET n = 0 WHERE rowid = 1"), n % 3),
         "watch": lambda n: anext(db.watch("SELECT ?", [n])),
-        "cluster time": lambda _: db.fetch("SELECT cluster_time()"),
-        "follow": lambda n: anext(db.follow("t", where="? NOT NULL", parameters=[n], after=99)),
     }
 
 

@@ -233,7 +233,7 @@ async def test_reads_neither_count_an_outage_nor_go_back(outage, tmp_path):
 
 @pytest.mark.asyncio
 @pytest.mark.virtual(always=True)
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_a_watch_notices_a_timeout_after_its_node_was_partitioned():
     async with Cluster(3, Database) as cluster:
         leader = await cluster.leader()
@@ -282,6 +282,7 @@ async def test_a_query_that_runs_before_its_tick_has_ended_gets_another():
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_advance_moves_it_for_reads_in_threads_too(tmp_path):
     async with aioraft.Node.from_env(state_machine=Database, data_dir=tmp_path) as worker:
         db = connect(worker, migrations=LEASES)

@@ -145,7 +145,7 @@ async def test_a_thousand_followers_share_one_read_for_each_write():
             assert len(reads) <= 11
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_followers_at_any_position_and_speed_get_the_same_rows(monkeypatch):
     monkeypatch.setattr(_follow, "PAGE_ROWS_MAX", 5)
     draw = random.Random(1)
@@ -220,6 +220,7 @@ async def test_a_follower_that_is_ahead_of_a_waiting_one_does_not_hide_rows_from
         assert await asyncio.wait_for(waiting, 5) == {"id": 1, "text": "a"}
 
 
+@pytest.mark.slow
 async def test_a_stalled_follower_delays_nobody_and_holds_one_page(monkeypatch):
     monkeypatch.setattr(_follow, "PAGE_ROWS_MAX", 20)
     async with connected(EVENTS) as db:
