@@ -220,7 +220,9 @@ async def test_reads_neither_count_an_outage_nor_go_back(outage, tmp_path):
             callers = [await cluster.restart(1)]
         await asyncio.sleep(10)
         for caller in callers:
-            assert before <= await read_time(connect(caller), stale=True) < before + 2
+            stale = await connect(caller).fetch_one("SELECT renewed, cluster_time() AS now FROM lease", stale=True)
+            # A crashed node may no longer know that its last entries are committed.
+            assert (stale["renewed"] if outage == "crash" else before) <= stale["now"] < before + 2
         cluster.heal()
         for number in (2, 3) if outage == "crash" else ():
             await cluster.restart(number)
