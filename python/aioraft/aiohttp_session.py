@@ -135,7 +135,7 @@ class Storage(AbstractStorage):
                 stored = await self._sessions.get(key)
                 if (current := self._decode(stored)) is None:
                     return False
-                loaded = {} if session.was_empty else self._decoder(session.stored)["session"]
+                loaded: Mapping[str, Any] = {} if session.was_empty else self._decoder(session.stored)["session"]
                 # Through the codec, so that a value which the request has only read compares as equal.
                 changed = self._decoder(self._encoder(self._get_session_data(session)))
                 items = _merge(loaded, changed["session"], Session(None, data=current, new=False, max_age=self.max_age))

@@ -6,14 +6,12 @@ replacements, so each node would read its own clock. `ADD COLUMN ... CHECK` and 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+import sqlite3
+from typing import Final, NamedTuple, Protocol
 
 from ._date_rules import DATE_FUNCTIONS, DATE_KEYWORDS
 from ._deterministic_functions import why_call_refused
 from ._sql_tokenizer import folded, function_calls, quoted, tokens_of, unquoted
-
-if TYPE_CHECKING:
-    from ._connections import Writer
 
 _CLOCK_FUNCTIONS: Final = frozenset({*DATE_KEYWORDS})
 """The functions that return the current time, whatever their arguments are."""
@@ -25,6 +23,13 @@ _READS_CLOCK: Final = (
     "ADD CONSTRAINT would compare the existing rows with each node's own clock: use a trigger, or rebuild the table "
     "with this CHECK"
 )
+
+
+class _Writer(Protocol):
+    """What this module needs of the `Writer`, whose module imports this one."""
+
+    def execute(self, sql: str, /) -> sqlite3.Cursor: ...
+    def has_rows(self, sql: str, parameters: tuple[()], /) -> bool: ...
 
 
 class AddedConstraint(NamedTuple):
@@ -61,7 +66,7 @@ class AddedConstraint(NamedTuple):
             return _READS_CLOCK
         return None
 
-    def why_refused_for_rows(self, writer: Writer) -> str | None:
+    def why_refused_for_rows(self, writer: _Writer) -> str | None:
         """Return why the nodes could disagree about a row that the table has; None if they cannot."""
         any_row = f"SELECT 1 FROM {quoted(self.table)}"  # noqa: S608
         if (reason := self.why_refused()) is not None:

@@ -124,7 +124,7 @@ class Connection(Proxy):
         follow = wrapped(_Connection.follow, _copy_parameters)
 
 
-class _FollowedRows(Steps[Any], of=Follower):
+class _FollowedRows(Steps[Any], of=Follower):  # pyright: ignore[reportUnusedClass] - `of=` registers it
     """What `follow` returns. It fetches a page at a time, because each call of the loop's thread is expensive."""
 
     async def _step(self, steps: AsyncIterator[Any]) -> None:

@@ -333,7 +333,7 @@ def replicated_error_of(outcome: bytes) -> Exception:
     """Undo `of_replicated_error`. A `RemoteError` gets the stored `repr` only if that amounts to the message."""
     module, name, text, args = json.loads(outcome[1:])
     short_name = name.rpartition(".")[2]
-    shows_only_args = isinstance(args, list) and text == f"{short_name}({repr(args)[1:-1]})"
+    shows_only_args = repr(args).startswith("[") and text == f"{short_name}({repr(args)[1:-1]})"
     # The message consists of the arguments, unless the class has its own `__str__`.
     kind = loaded_class(module, name) or Exception
     if not shows_only_args or kind.__str__ not in (BaseException.__str__, KeyError.__str__):

@@ -210,7 +210,11 @@ def decode_object_query(data: bytes) -> ObjectQuery:
             except (ValueError, OverflowError):
                 break
     request = msgspec().msgpack.decode(data)
-    asked = safe_repr(request[:1]) if isinstance(request, list) else describe_type(request)  # the rest has arguments
+    match request:
+        case [kind, *_]:  # the other items are its arguments
+            asked = safe_repr([kind])
+        case _:
+            asked = describe_type(request)
     raise ConfigError(f"the client asks for {asked}, which needs a newer aioraft: upgrade the nodes")
 
 

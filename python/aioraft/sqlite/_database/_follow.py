@@ -20,8 +20,9 @@ import operator
 import sqlite3
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
+from ..._binding._cluster._calls import Calls
 from ..._binding._errors import (
     MissedMessagesError,
     NodeClosedError,
@@ -30,16 +31,14 @@ from ..._binding._errors import (
     describe_type,
 )
 from ..._binding._log._cluster_tracker import ClusterTracker
+from ..._binding._log._log import Log
 from ..._binding._runtime._failure_backoff import back_off_after_failures
 from ..._binding._runtime._shared_calls import SharedCalls
 from ._follow_queries import ID_MAX, FollowedTable, Head, Selection
 from ._format import Table
 from ._requests import RequestBuilder
 from ._row_types import convert_rows
-from ._values import Row
-
-if TYPE_CHECKING:
-    from ._connection import Connection
+from ._values import Parameters, Row
 
 PAGE_ROWS_MAX: Final = 1000
 PAGE_BYTES_MAX: Final = 1 << 20
@@ -52,6 +51,17 @@ _BACKLOG_READS_MAX: Final = 4
 """How many pages behind its window a feed reads at a time, so that a crowd that reconnects leaves the node time."""
 
 _RETRY_S: Final = 0.1
+
+
+class _Source(Protocol):
+    """What a follower needs of its `Connection`, whose module imports this one."""
+
+    _node: Calls[Any]
+    _migrated_log: Log | None
+
+    async def _wait_for_migrations(self, timeout: None, default: None, /) -> object: ...
+    async def _read(self, request: RequestBuilder, stale: bool, timeout: None, /) -> list[Table]: ...
+    def watch(self, sql: str, parameters: Parameters, /) -> AsyncIterator[list[Row]]: ...
 
 
 class _Item(NamedTuple):
@@ -71,7 +81,7 @@ class _Page(NamedTuple):
 class Follower(AsyncIterator[Any]):
     """The iterator that `follow` returns. It is a class, because a cancelled wait or an error would end a generator."""
 
-    def __init__(self, connection: Connection, selection: Selection, after: int, row: object) -> None:
+    def __init__(self, connection: _Source, selection: Selection, after: int, row: object) -> None:
         if not isinstance(after, int) or isinstance(after, bool):
             raise TypeError(f"after is {describe_type(after)}: it must be the ID of a row as an int, or 0")
         self._connection = connection
@@ -120,7 +130,7 @@ class Follower(AsyncIterator[Any]):
 class _Feed:
     """Reads one selection for all its followers in one start of a node or client. It lives as long as they do."""
 
-    def __init__(self, connection: Connection, selection: Selection) -> None:
+    def __init__(self, connection: _Source, selection: Selection) -> None:
         self._connection = connection
         self._log = connection._node._log
         self._selection = selection
@@ -136,20 +146,21 @@ class _Feed:
         # The window has all selected rows after the position `_start`, up to the position `_end`.
         self._window: list[_Item] = []
         self._window_bytes = 0
-        self._start = self._end = -ID_MAX - 1
+        self._start: int = -ID_MAX - 1
+        self._end: int = self._start
         self._idle_head: Head | None = None
         """The head of the table, if the last read for the window has reached it."""
         self._heads: AsyncIterator[list[Row]] | None = None
 
     @classmethod
-    async def join(cls, connection: Connection, selection: Selection, position: int) -> _Feed:
+    async def join(cls, connection: _Source, selection: Selection, position: int) -> _Feed:
         """Return the feed for a new follower. Raises `MissedMessagesError` if the table has not reached `position`."""
         node = connection._node
         if connection._migrated_log is not node._log:
             await connection._wait_for_migrations(None, None)
         feeds = cast(
             "weakref.WeakValueDictionary[bytes, _Feed]",
-            node._log.attachments.setdefault(cls, weakref.WeakValueDictionary()),
+            node._log.attachments.setdefault(cls, weakref.WeakValueDictionary[bytes, _Feed]()),
         )
         while True:
             feed = feeds.get(selection.key)
