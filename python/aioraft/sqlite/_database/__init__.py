@@ -15,6 +15,7 @@
 | on each node | `_machine`, `_execution` | the state machine; runs statements within the limits |
 | | `_migration_status` | the latest, running and failed migration, for the status |
 | | `_foreign_keys` | runs the cascades of a write that drops a table, and checks its foreign keys |
+| | `_rebuilt_counters` | keeps the counter of AUTOINCREMENT through a rebuild |
 | | `_trigger_targets` | the tables to check for the highest rowid |
 | | `_fts3_indexes` | protects FTS3 and FTS4 indexes from the length limit |
 | | `_virtual_table_state` | resets what R-trees and full-text tables keep in the connection |

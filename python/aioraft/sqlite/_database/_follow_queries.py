@@ -48,7 +48,9 @@ class Selection(NamedTuple):
     def describe(self) -> RequestBuilder:
         """Return the read whose answer `FollowedTable` takes."""
         table = [{"table": self.table}]
-        return RequestBuilder(is_write=False).add(_DEFINITION, table).add(_COLUMNS, table)
+        request = RequestBuilder(is_write=False).add(_DEFINITION, table).add(_COLUMNS, table)
+        # This raises for a wrong table or filter, with a message that counts only the caller's own parameters.
+        return request.add(f"{self.sql} LIMIT 0", [self.bindings])
 
 
 class Head(NamedTuple):
@@ -71,9 +73,7 @@ class FollowedTable:
 
     def __init__(self, selection: Selection, description: Sequence[Table]) -> None:
         """Raises a `sqlite3.Error` unless the table can be followed."""
-        definitions, columns = description
-        if not columns.rows:
-            raise sqlite3.OperationalError(f"no such table: {selection.table}")
+        definitions, columns, _ = description
         self.definition: str = definitions.rows[0][0] if definitions.rows else ""
         # This is a reserved word, which only an INTEGER PRIMARY KEY may have.
         if "autoincrement" not in map(folded, tokens_of(self.definition)):

@@ -17,6 +17,7 @@ from .._sql_tokenizer import folded, tokens_of
 from ._errors import SQLError
 from ._execution import Writes
 from ._format import Bindings, Enforcement, Step, Table
+from ._rebuilt_counters import keeping_counters
 from ._statement_analysis import ROW_CHANGES, Analysis
 
 _MISSING_PARENTS: Final = """
@@ -62,7 +63,8 @@ def run_and_check_keys(writes: Writes, steps: Sequence[Step], times_s: list[floa
     is_enforced = writer.has_release_level and any(Enforcement.of(step.sql) for step in steps)
     try:
         already_missing = {parent for _, parent in writer.execute(_MISSING_PARENTS)}
-        tables = (_EnforcingWrites(writer) if is_enforced else writes).run(steps, times_s)
+        with keeping_counters(writer, steps):
+            tables = (_EnforcingWrites(writer) if is_enforced else writes).run(steps, times_s)
         for child, parent in sorted(writer.execute(_MISSING_PARENTS)):
             if parent not in already_missing:
                 raise sqlite3.IntegrityError(
@@ -73,8 +75,10 @@ def run_and_check_keys(writes: Writes, steps: Sequence[Step], times_s: list[floa
         if orphan is not None:
             child, _, parent, *_ = orphan
             message = f"FOREIGN KEY constraint failed: a row of {child} would have no parent in {parent}"
-            if not is_enforced:
+            if not writer.has_release_level:
                 message += ". Deletions do not cascade in a script that drops a table, or turns foreign keys off"
+            elif not is_enforced:
+                message += ". Deletions do not cascade while foreign keys are off"
             raise sqlite3.IntegrityError(message)
     except sqlite3.Error as error:
         raise SQLError.of(error) from error
@@ -137,18 +141,25 @@ class _EnforcingWrites(Writes):
         parents = {change.table for change in list(self._changes) if self._may_remove_parent(change, statement)}
         if parents:
             self._parents_by_sql[statement.sql] = parents
-        if self._writer.changed_rows == changes_before:
+        changed_count = self._writer.changed_rows - changes_before
+        if not changed_count:
             return table
         for parent in self._parents_by_sql.get(statement.sql, ()):
             is_emptied = self._enforcement is Enforcement.BEFORE_DROP and parent in statement.written_tables
             must_cascade = self._enforcement is not Enforcement.OFF and not is_emptied
             if must_cascade and not self._are_keys_on:
                 self._writer.require_foreign_keys()
-            if self._are_keys_on and not must_cascade:
+            if self._are_keys_on and not must_cascade and self._has_changed_other_rows(changed_count):
+                cause = "it is emptied before its DROP TABLE" if is_emptied else "foreign keys are off"
                 raise sqlite3.NotSupportedError(
-                    "one write cannot change parent rows both with cascades and without them: split it in two"
+                    f"one write cannot change parent rows both with cascades and without them, as for {parent}, where "
+                    f"{cause}: split it in two"
                 )
         return table
+
+    def _has_changed_other_rows(self, changed_count: int) -> bool:
+        """Whether a cascade or a trigger may have changed some of that many rows. `changes()` omits those."""
+        return self._writer.has_rows("SELECT 1 WHERE changes() < ?", (changed_count,))
 
     def _drop_table(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         """Drop a table, and keep its child rows.
@@ -163,8 +174,8 @@ class _EnforcingWrites(Writes):
         changes_before = self._writer.changed_rows
         table = super()._run_step(statement, all_bindings)
         changed_count = self._writer.changed_rows - changes_before
-        # SQLite does not promise to ask the authorizer about the reads of a cascade. `changes()` omits cascades.
-        if self._hidden_columns and self._writer.has_rows("SELECT 1 WHERE changes() < ?", (changed_count,)):
+        # SQLite does not promise to ask the authorizer about the reads of a cascade.
+        if self._hidden_columns and self._has_changed_other_rows(changed_count):
             raise sqlite3.NotSupportedError("DROP TABLE would change child rows: drop the table in a write of its own")
         self._hidden_columns = set()
         return table

@@ -274,7 +274,7 @@ async def test_a_follower_outlasts_migrations_and_deletions():
         assert await is_waiting(rows)
         await rebuild(db, TABLE.replace("id ", "number "))
         await db.execute(ADD, ["b"])
-        assert await anext(rows) == {"number": 5, "text": "b"}
+        assert await anext(rows) == {"number": 10, "text": "b"}
 
 
 async def rebuild(db, definition):
@@ -369,3 +369,9 @@ async def test_wrong_arguments_raise_at_once():
         for options in {"where": "missing = 1"}, {"where": "text = ?"}, {"table": 'event"; --'}:
             with pytest.raises((sqlite3.OperationalError, sqlite3.ProgrammingError)):
                 await anext(db.follow(**{"table": "event"} | options))
+
+
+async def test_the_error_for_a_missing_parameter_counts_only_the_callers():
+    async with connected(EVENTS) as db:
+        with pytest.raises(sqlite3.ProgrammingError, match="uses 1, and there are 0"):
+            await anext(db.follow("event", where="text = ?"))

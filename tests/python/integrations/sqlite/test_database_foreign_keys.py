@@ -252,3 +252,32 @@ async def test_a_process_that_sees_the_first_rows_of_a_new_database_waits_for_th
             await asyncio.sleep(0.01)
         await db._node.propose(load_migrations(FORMERLY_ACCEPTED).migrations[1].former_command)
         await late
+
+
+def test_tables_can_be_emptied_from_the_leaves_before_their_root_is_dropped(people):
+    machine = people(f"""{schema()}; CREATE UNIQUE INDEX roles ON permit (role);
+        CREATE TABLE use (role REFERENCES permit (role) {CASCADE}); INSERT INTO use VALUES ('admin')""")
+    emptying = [f"DELETE FROM {table}" for table in ("use", "permit", "person")]
+    write(machine, script(*emptying, "DROP TABLE person", f"CREATE TABLE person {PERSON}"))
+    assert read(machine, PERMITS) == []
+
+
+EVENT = "(id INTEGER PRIMARY KEY AUTOINCREMENT)"
+INTO_NEW = [f"CREATE TABLE new {EVENT}", "INSERT INTO new SELECT * FROM event", "DROP TABLE event"]
+FROM_OLD = ["ALTER TABLE main.event RENAME TO old", f"CREATE TABLE event {EVENT}", "DROP TABLE old"]
+
+
+@pytest.mark.parametrize(
+    ("statements", "next_id"),
+    [
+        ([*INTO_NEW, "ALTER TABLE new RENAME TO Event"], 10),
+        (FROM_OLD, 10),
+        ([*INTO_NEW, "ALTER TABLE new RENAME TO event", "UPDATE sqlite_sequence SET seq = 4"], 5),
+        (["DROP TABLE event", f"CREATE TABLE event {EVENT}"], 1),
+    ],
+)
+def test_a_rebuild_keeps_the_counter_of_autoincrement(people, statements, next_id):
+    machine = people(f"CREATE TABLE event {EVENT}; INSERT INTO event VALUES (1), (9); DELETE FROM event WHERE id = 9")
+    write(machine, script(*statements))
+    write(machine, "INSERT INTO event DEFAULT VALUES")
+    assert read(machine, "SELECT max(id) FROM event") == [[next_id]]

@@ -129,8 +129,10 @@ async def test_a_pending_program_is_refused_until_it_is_exempt(program, script, 
         assert await columns(db) == ["last_name"]
 
 
-async def test_a_program_with_its_own_version_can_be_exempt_too(tmp_path):
-    plan = load_migrations(write_files(tmp_path, {"1_a.sql": USERS, "2_check.py": "# aioraft: not a migration"}))
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])
+async def test_a_program_with_its_own_version_can_be_exempt_too(tmp_path, encoding):
+    (tmp_path / "2_check.py").write_text("# Zoë\n# Aioraft:\N{NO-BREAK SPACE}Not a migration", encoding)
+    plan = load_migrations(write_files(tmp_path, {"1_a.sql": USERS}))
     assert (plan.defects, plan.programs) == ((), ())
 
 
