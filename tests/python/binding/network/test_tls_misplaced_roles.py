@@ -47,6 +47,21 @@ async def test_a_client_with_a_misspelled_role_is_refused(tmp_path, names):
             await aioraft.connect(node.address, config=misspelled, timeout=DEADLINE_S).start()
 
 
+async def test_such_a_client_tries_again_while_it_may_belong_to_a_member_that_has_not_connected(tmp_path, caplog):
+    authority = Authority(tmp_path)
+    unknown = config(authority.tls("two", uri=MISSPELLED))
+    with reserved_addresses(2) as members:
+        async with member(1, members, tmp_path, authority.tls("one")):
+            client = aioraft.connect(members[1], config=unknown, timeout=DEADLINE_S)
+            async with contextlib.aclosing(client):
+                starting = asyncio.create_task(client.start())
+                await until(lambda: starting.done() or "client's certificate has a role" in caplog.text, "the refusal")
+                await asyncio.wait([starting], timeout=0.2)  # a final refusal would end it
+                assert not starting.done()
+            with pytest.raises(aioraft.NodeClosedError):
+                await starting
+
+
 async def test_a_node_with_a_misplaced_role_cannot_join(tmp_path, caplog):
     authority = Authority(tmp_path)
     reader = config(authority.tls("reader", dns_role="read-only"))
