@@ -163,7 +163,7 @@ class Admin:
         if request.path == "metrics":
             if self._node is self._calls:
                 return text_answer(503, "no node is running")
-            return await answer_metrics(self._node, dataclasses.replace(request, headers={}))
+            return await answer_metrics(self._node, "")
         with_settings = copy.copy(self)
         with_settings._command_token = None if settings[0] is None else Token(settings[0])
         with_settings._origins = frozenset(settings[1])
@@ -208,7 +208,8 @@ class Admin:
                 return json_answer(200, report(self._node))
             case "metrics":
                 of_node = await self._relay(request, _RELAY_S)
-                return await answer_metrics(self._calls, request, of_node)
+                accept = request.headers.get("accept", "")
+                return await answer_metrics(self._calls, accept, of_node, omits_names=request.is_from_stranger)
             case "locks":
                 return await answer_locks(self._node, request.query.get("search", ""))
             case "groups":

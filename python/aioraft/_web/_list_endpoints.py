@@ -13,7 +13,7 @@ from .._binding._cluster._calls import Calls
 from .._binding._cluster._node import Node
 from .._binding._errors import ConfigError, RaftError
 from .._binding._wire._status import GroupOrder
-from ._messages import IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
+from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 from ._report import all_holders, holder_as_dict
 
 _SEARCHED_MAX: Final = 10_000
@@ -55,7 +55,9 @@ async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:
     return json_answer(200, {"groups": listed, "found": found})
 
 
-async def answer_metrics(node: Calls[Any], request: Request, relayed: Answer | None = None) -> Answer:
+async def answer_metrics(
+    node: Calls[Any], accept: str, relayed: Answer | None = None, *, omits_names: bool = False
+) -> Answer:
     """Return the metrics in a format that the scraper accepts, or an error that says what to install.
 
     `relayed` has those of the node, if another worker runs it.
@@ -76,11 +78,11 @@ async def answer_metrics(node: Calls[Any], request: Request, relayed: Answer | N
         for family in text_string_to_metric_families(relayed.body.decode()):
             if family.name in families:
                 families[family.name].samples += family.samples
-    if request.is_from_stranger:
+    if omits_names:
         for family in families.values():
             family.samples = [sample for sample in family.samples if _is_public(sample.labels)]
     registry: Any = types.SimpleNamespace(collect=families.values)
-    encode, content_type = choose_encoder(request.headers.get("accept", ""))
+    encode, content_type = choose_encoder(accept)
     return Answer(200, encode(registry), {"Content-Type": content_type, "Cache-Control": "no-store"})
 
 

@@ -6,16 +6,8 @@ from aioraft._binding._cluster import _env_settings
 from aioraft._binding._cluster._env_settings import parse_environment
 from aioraft._binding._cluster._workers._data_directory import prepare_directory
 from aioraft._binding._cluster._workers._settings_from_env import read_environment
-from aioraft._cli._server._settings import example, read_settings
 
 pytestmark = pytest.mark.unit
-
-
-@pytest.mark.parametrize("token", ["${TOKEN}", '"${TOKEN:-}"', "$TOKEN", "$(cat token)"])
-def test_a_token_that_was_not_substituted_draws_a_warning(token):
-    with pytest.warns(UserWarning, match="guessed") as caught:
-        assert read_settings(example(), id=1, environment={"AIORAFT_SERVE_HTTP_TOKEN": token}).http.token == token
-    assert token not in str(caught[0].message)
 
 
 def test_a_comment_behind_a_name_draws_a_warning_and_renames_no_node():

@@ -118,7 +118,7 @@ async def test_values_need_consent_and_the_token():
             assert (await http.post("/rows", json=drafts)).status == 403
         async with http_of(node, token=TOKEN, shows_values=True) as http:
             for path in ("/objects", "/metrics"):
-                said = await (await http.get(path, headers={"Authorization": ""})).text()
+                said = await (await http.get(path)).text()
                 assert "drafts" in said
                 assert "private" not in said
             for path in ("/rows", "/retry"):

@@ -308,3 +308,15 @@ async def test_a_transaction_compares_and_then_takes_one_branch(served: Served) 
     for _ in range(2):
         assert await post({**body, "key": "r1"}) == (200, {"succeeded": True, "results": [None, 2]})
     assert await post(body) == (200, {"succeeded": False, "results": ["ada"]})
+
+
+async def test_a_placeholder_opens_nothing_and_the_node_keeps_serving(caplog: pytest.LogCaptureFixture) -> None:
+    objects = make_objects({})
+    node = aioraft.Node[Any](id=1, members={1: "127.0.0.1:0"}, data_dir=None, objects=objects, config=TEST_CONFIG)
+    app = make_app(node, objects, "${STORE_TOKEN}", is_local=True)
+    assert "http.token is a placeholder" in caplog.text
+    async with node, TestClient(TestServer(app), headers={"Authorization": "Bearer ${STORE_TOKEN}"}) as client:
+        await node.ready()
+        refusal = await client.put("/keys/price", data="0")
+        assert (refusal.status, "placeholder" in await refusal.text()) == (401, True)
+        assert (await client.get("/raft/readyz")).status == 200

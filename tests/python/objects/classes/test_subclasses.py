@@ -94,7 +94,7 @@ async def test_a_client_adds_no_key_that_would_be_misread():
             await Map[Moved, int].on(client, "it").put(Moved.XS, 1)
         async with cluster.connect() as untyped:
             for call in Map[Any, Any].on(untyped, "it").put(9, 1), Set[Any].on(untyped, "set").add(9):
-                with pytest.raises(TypeError, match="9"):
+                with pytest.raises(TypeError, match="Invalid enum value"):
                     await call
 
 
