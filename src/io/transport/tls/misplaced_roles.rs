@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn the_names_of_hosts_and_workloads_are_no_roles() {
-        let hosts = ["aioraft.role.example", "aioraft-peer", "role.client"];
+        let hosts = ["aioraft.role.example", "aioraft-peer.example", "role.client"];
         let uris = [
             "spiffe://aioraft/role/peer",
             "https://aioraft.role.example:8443/admin",

@@ -179,7 +179,7 @@ def test_requests_without_the_token_are_refused(tmp_path: pathlib.Path) -> None:
         assert served.call("GET", "/keys", Authorization="Bearer open sesame") == (200, {})
         for headers in ({}, {"Authorization": "Bearer open"}, {"Authorization": "open sesame"}):
             for path in ("/keys", "/objects/keys/items"):
-                assert "authentication is required" in error(served.call("GET", path, **headers), 401)
+                assert "Authorization: Bearer" in error(served.call("GET", path, **headers), 401)
 
 
 # Starting and stopping

@@ -31,6 +31,7 @@ async def main():
         async def serve():
             await node.wait_for_leader()
             await db.migrate()
+            await node.read_barrier(timeout=None)  # a write that arrives within a snapshot has no result
             await db.execute("UPDATE t SET n = n")
             print((await db.fetch_one("SELECT sum(n) AS total FROM t"))["total"], flush=True)
 

@@ -63,7 +63,7 @@ from .models import Order
 from .store import node, place
 
 app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
-app.mount("/raft", aioraft.asgi.admin(node))
+app.mount("/raft", aioraft.asgi.admin(node, open_to="anywhere"))
 placed, numbers = prometheus_client.Counter("depot_orders", "Orders"), itertools.count(1)
 
 @app.middleware("http")
