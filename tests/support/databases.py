@@ -7,7 +7,6 @@ import pathlib
 import sqlite3
 
 import aioraft
-from aioraft._binding._wire._entries import RELEASE_LEVEL
 from aioraft.sqlite import Database, SQLiteStateMachine, connect
 from aioraft.testing import Cluster
 
@@ -112,8 +111,8 @@ def fill(kilobytes):
     return f"{numbers(kilobytes)} INSERT INTO shelf (made) SELECT printf('%01000d', i) FROM n"
 
 
-def entries_of(commands, first=1, level=RELEASE_LEVEL):
-    return [aioraft.Entry(index, 1, data, wall_time=DATE_S, _level=level) for index, data in enumerate(commands, first)]
+def entries_of(commands, first=1, **options):
+    return [aioraft.Entry(index, 1, data, wall_time=DATE_S, **options) for index, data in enumerate(commands, first)]
 
 
 def run(machine, *statements):

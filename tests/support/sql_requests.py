@@ -18,7 +18,7 @@ def write(machine, sql, *all_parameters, level=RELEASE_LEVEL):
 
 
 def _apply(machine, request, level):
-    [outcome] = machine.apply_batch(entries_of([request.encode()], level=level))
+    [outcome] = machine.apply_batch(entries_of([request.encode()], _level=level))
     if isinstance(outcome, Exception):
         raise sql_error_in(outcome).for_caller()
     return decode_answer(outcome)[-1]

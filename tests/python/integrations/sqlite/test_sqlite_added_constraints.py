@@ -20,7 +20,7 @@ CURRENT = "ALTER TABLE offer ADD CONSTRAINT is_current CHECK (until > CURRENT_TI
 
 def migrate(machine, statement, level=RELEASE_LEVEL):
     [migration] = load_migrations({statement: statement}).migrations
-    [outcome] = machine.apply_batch(entries_of([migration.command], level=level))
+    [outcome] = machine.apply_batch(entries_of([migration.command], _level=level))
     if isinstance(outcome, Exception):
         raise sql_error_in(outcome).for_caller()
 
