@@ -2,6 +2,8 @@
 
 import { text } from "./tables.js";
 
+const SIGN_IN_MS = 15000;
+
 let token = "";
 
 // The token that has opened this page; empty if the page is open without one.
@@ -24,7 +26,8 @@ export function signIn(form) {
     event.preventDefault();
     const given = input.value.trim();
     form.reset();
-    const answer = await fetch("status", { headers: bearer(given), cache: "no-store" }).catch(() => null);
+    const options = { headers: bearer(given), cache: "no-store", signal: AbortSignal.timeout(SIGN_IN_MS) };
+    const answer = await fetch("status", options).catch(() => null);
     // A node that has not started answers with 503, but only if the token is right.
     if (answer?.ok || answer?.status === 503) {
       token = given;
