@@ -89,10 +89,10 @@ class Admin:
 
     async def _check_access_and_answer(self, access: Access, request: Request) -> Answer:
         if access.admits(request):
-            return await self._answer_on_any_node(request)
+            return await self._answer_in_loop_of_node(request)
         if not access.is_public(request.path):
             return self._refuse(access, request)
-        answer = await self._answer_on_any_node(dataclasses.replace(request, is_from_stranger=True))
+        answer = await self._answer_in_loop_of_node(dataclasses.replace(request, is_from_stranger=True))
         # The reason for a failed probe may name addresses and groups.
         return text_answer(503, "unavailable") if answer.status == 503 else answer
 
@@ -107,7 +107,7 @@ class Admin:
             return answer_preflight(request_origin)
         return text_answer(401, access.refusal, WWW_Authenticate="Bearer")
 
-    async def _answer_on_any_node(self, request: Request) -> Answer:
+    async def _answer_in_loop_of_node(self, request: Request) -> Answer:
         if isinstance(self._given, SyncCalls):
             return await self._answer_across_loops(self._given, request)
         return await self._answer(request)
@@ -148,11 +148,7 @@ class Admin:
             return None
         path = worker._environment.node["client_socket"]
         token = self._command_token
-        settings = [
-            None if token is None or token.is_placeholder else token.text,
-            sorted(self._origins),
-            self._shows_values,
-        ]
+        settings = [None if token is None else token.text, sorted(self._origins), self._shows_values]
         return await relay(path, request, settings, timeout, lambda: Recorder.of(self._given)._has_ended)
 
     async def _answer_other_worker(self, request: Request, settings: list[Any]) -> Answer:

@@ -72,7 +72,7 @@ async def _redirect_to_dashboard(_: web.Request) -> web.Response:
 def _require_token(token: Token, admin: web.Application) -> Any:
     """Return a middleware that refuses requests without the token, except those for `admin`, which has its own rules.
 
-    That includes unknown paths and the API's description, whose answers name the objects.
+    It also refuses unknown paths and the API's description, because their answers name the objects.
     """
 
     @web.middleware
